@@ -4,6 +4,7 @@ use std::hint::black_box;
 
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use dashmap::DashMap;
+use rondache_protocol::time::UnixTime;
 use rondache_store::{
     Store,
     keyspace::{CommandContext, Keyspace, Ttl},
@@ -25,7 +26,7 @@ fn random_keys(count: usize) -> Vec<String> {
 }
 
 fn keyspace(store: &Store) -> Keyspace<'_> {
-    let command_context = CommandContext { touch: true, ..CommandContext::background_at(1) };
+    let command_context = CommandContext { touch: true, ..CommandContext::background_at(UnixTime::from_ms(1)) };
     Keyspace::new(store, &NoObserver, command_context)
 }
 

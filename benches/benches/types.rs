@@ -3,10 +3,11 @@
 use std::hint::black_box;
 
 use criterion::{BenchmarkId, Criterion, criterion_group, criterion_main};
+use rondache_protocol::time::UnixTime;
 use rondache_store::types::{hash::Hash, limits::EncodingLimits, list::List, set::Set, zset::ZSet};
 
 const SIZES: [usize; 2] = [100, 1_000_000];
-const NOW_MS: u64 = 1;
+const NOW: UnixTime = UnixTime::from_ms(1);
 
 fn member(number: usize) -> [u8; 16] {
     let mut bytes = *b"member:000000000";
@@ -55,15 +56,15 @@ fn bench_hashes(criterion: &mut Criterion) {
     for size in SIZES {
         let mut hash = Hash::default();
         for number in 0..size {
-            hash.insert(&member(number), &member(number), NOW_MS, &limits);
+            hash.insert(&member(number), &member(number), NOW, &limits);
         }
 
         let mut next = scattered_indexes(size);
         criterion.bench_function(&format!("HSET/{size}"), |bencher| {
-            bencher.iter(|| hash.insert(&member(next()), &member(0), NOW_MS, &limits));
+            bencher.iter(|| hash.insert(&member(next()), &member(0), NOW, &limits));
         });
         criterion.bench_function(&format!("HGET/{size}"), |bencher| {
-            bencher.iter(|| black_box(hash.get(&member(next()), NOW_MS).map(<[u8]>::len)));
+            bencher.iter(|| black_box(hash.get(&member(next()), NOW).map(<[u8]>::len)));
         });
     }
 }

@@ -7,6 +7,7 @@
 //! | [`resp`] | RESP2 and RESP3: requests and replies, for servers and clients |
 //! | [`slot`] | which of the 16,384 slots a key belongs to |
 //! | [`tables`] | what a node knows of the Rust client's tables |
+//! | [`time`] | points in time, with one type for each clock |
 
 #[cfg(feature = "links")]
 pub mod bus;
@@ -14,3 +15,4 @@ pub mod command;
 pub mod resp;
 pub mod slot;
 pub mod tables;
+pub mod time;

@@ -1,5 +1,7 @@
 //! The conventions by which a node recognises the Rust client's tables. Only its statistics and forecast use them.
 
+use crate::time::UnixTime;
+
 /// GET, spelled so that a node counts no miss. Many callers of a table may miss a key, but only the one with the token
 /// loads it. Command names ignore case, so all other servers and versions run an ordinary GET.
 pub const QUIET_GET: &str = "gET";
@@ -12,13 +14,13 @@ pub const VALUE_MAGIC: &[u8] = b"\xc7U";
 const LOADED_AT_OFFSET: usize = 17;
 const FRESH_UNTIL_OFFSET: usize = 25;
 
-/// The TTL of a table's value, in Unix times. Its key lasts longer, so that the value can be served while loads fail.
+/// The TTL of a table's value. Its key lasts longer, so that the value can be served while loads fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Freshness {
     /// When the value was loaded.
-    pub from_ms: u64,
+    pub from: UnixTime,
     /// From this time on, a read causes a load.
-    pub until_ms: u64,
+    pub until: UnixTime,
 }
 
 impl Freshness {
@@ -28,8 +30,8 @@ impl Freshness {
     /// Reads the times of the newest version in a stored value. `None`: no table has written it.
     #[must_use]
     pub fn of(head: &[u8]) -> Option<Self> {
-        let time_at = |offset: usize| Some(u64::from_le_bytes(*head.get(offset..)?.first_chunk()?));
-        let times = Self { from_ms: time_at(LOADED_AT_OFFSET)?, until_ms: time_at(FRESH_UNTIL_OFFSET)? };
+        let time_at = |offset: usize| Some(UnixTime::from_le_bytes(*head.get(offset..)?.first_chunk()?));
+        let times = Self { from: time_at(LOADED_AT_OFFSET)?, until: time_at(FRESH_UNTIL_OFFSET)? };
 
         head.starts_with(VALUE_MAGIC).then_some(times)
     }
@@ -37,7 +39,7 @@ impl Freshness {
     /// The length of the TTL.
     #[must_use]
     pub fn ttl_ms(self) -> u32 {
-        u32::try_from(self.until_ms.saturating_sub(self.from_ms)).unwrap_or(u32::MAX)
+        u32::try_from(self.until.ms_since(self.from)).unwrap_or(u32::MAX)
     }
 }
 

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! key       0xc7 'U'   envelope …   checksum (4 bytes, of all before it)
-//! envelope  codec (1)  version (2)  load_ms (4)  stamps (8)  loaded_at_ms (8)  life (3 × 8)  length (4)  payload …
+//! envelope  codec (1)  version (2)  load_ms (4)  stamps (8)  loaded_at (8)  life (3 × 8)  length (4)  payload …
 //! ```
 //! Numbers are little-endian. All versions share the key, so one deletion reaches all of them. For their forecast, the
 //! nodes read the first envelope's times: see [`rondache_protocol::tables`].
@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
-use rondache_protocol::tables::VALUE_MAGIC as MAGIC;
+use rondache_protocol::{tables::VALUE_MAGIC as MAGIC, time::UnixTime};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::runtime::clamp_duration;
@@ -19,20 +19,20 @@ use crate::runtime::clamp_duration;
 /// The most versions of a value (see `TableBuilder::version`) that one key holds.
 pub(super) const VERSIONS_MAX: usize = 4;
 
-/// Until when a value may be used. The times are Unix times, by the clock of the process that loaded the value.
+/// Until when a value may be used, by the clock of the process that loaded the value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ExpiryTimes {
     /// The end of the TTL.
-    pub(super) fresh_until_ms: u64,
+    pub(super) fresh_until: UnixTime,
     /// Until this time the stale value is returned while a new one is loaded.
-    pub(super) stale_until_ms: u64,
+    pub(super) stale_until: UnixTime,
     /// Until this time the stale value is returned if a load fails.
-    pub(super) kept_until_ms: u64,
+    pub(super) kept_until: UnixTime,
 }
 
 impl ExpiryTimes {
-    pub(super) fn all_at(end_ms: u64) -> Self {
-        Self { fresh_until_ms: end_ms, stale_until_ms: end_ms, kept_until_ms: end_ms }
+    pub(super) fn all_at(end: UnixTime) -> Self {
+        Self { fresh_until: end, stale_until: end, kept_until: end }
     }
 
     /// Whether this reader should refresh the value: `now + load time × −ln(random) ≥ end of the TTL`.
@@ -41,15 +41,15 @@ impl ExpiryTimes {
     /// PVLDB 8(8), 2015. Each reader chooses at random how early it treats the value as expired. The times have an
     /// exponential distribution whose scale is the duration of a load. So about one reader refreshes a hot value shortly
     /// before it expires, without any communication between the readers.
-    pub(super) fn should_refresh(self, load_ms: u32, now_ms: u64) -> bool {
-        f64::from(load_ms) * -(1.0 - fastrand::f64()).ln() >= self.fresh_until_ms.saturating_sub(now_ms) as f64
+    pub(super) fn should_refresh(self, load_ms: u32, now: UnixTime) -> bool {
+        f64::from(load_ms) * -(1.0 - fastrand::f64()).ln() >= self.fresh_until.ms_since(now) as f64
     }
 
     pub(super) fn capped(self, cap: Self) -> Self {
         Self {
-            fresh_until_ms: self.fresh_until_ms.min(cap.fresh_until_ms),
-            stale_until_ms: self.stale_until_ms.min(cap.stale_until_ms),
-            kept_until_ms: self.kept_until_ms.min(cap.kept_until_ms),
+            fresh_until: self.fresh_until.min(cap.fresh_until),
+            stale_until: self.stale_until.min(cap.stale_until),
+            kept_until: self.kept_until.min(cap.kept_until),
         }
     }
 }
@@ -66,7 +66,7 @@ pub(super) struct Envelope {
     pub(super) load_ms: u32,
     /// The digest of the stamps that the value's tags had before its load. 0: the table has no tags.
     pub(super) stamps: u64,
-    pub(super) loaded_at_ms: u64,
+    pub(super) loaded_at: UnixTime,
     pub(super) life: ExpiryTimes,
     pub(super) payload: Bytes,
 }
@@ -74,13 +74,14 @@ pub(super) struct Envelope {
 impl Envelope {
     pub(super) fn encode_all(envelopes: &[Self]) -> Bytes {
         let mut bytes = MAGIC.to_vec();
-        for Self { codec, version, load_ms, stamps, loaded_at_ms, life, payload } in envelopes {
+        for Self { codec, version, load_ms, stamps, loaded_at, life, payload } in envelopes {
             bytes.put_u8(*codec);
             bytes.put_u16_le(*version);
             bytes.put_u32_le(*load_ms);
-            [*stamps, *loaded_at_ms, life.fresh_until_ms, life.stale_until_ms, life.kept_until_ms]
+            bytes.put_u64_le(*stamps);
+            [*loaded_at, life.fresh_until, life.stale_until, life.kept_until]
                 .into_iter()
-                .for_each(|ms| bytes.put_u64_le(ms));
+                .for_each(|time| bytes.put_u64_le(time.as_ms()));
             bytes.put_u32_le(payload.len() as u32);
             bytes.put_slice(payload);
         }
@@ -103,9 +104,9 @@ impl Envelope {
             let version = rest.try_get_u16_le().ok()?;
             let load_ms = rest.try_get_u32_le().ok()?;
             let stamps = rest.try_get_u64_le().ok()?;
-            let mut time = || rest.try_get_u64_le().ok();
-            let loaded_at_ms = time()?;
-            let life = ExpiryTimes { fresh_until_ms: time()?, stale_until_ms: time()?, kept_until_ms: time()? };
+            let mut time = || rest.try_get_u64_le().ok().map(UnixTime::from_ms);
+            let loaded_at = time()?;
+            let life = ExpiryTimes { fresh_until: time()?, stale_until: time()?, kept_until: time()? };
 
             let len = rest.try_get_u32_le().ok()? as usize;
             (len <= rest.len()).then(|| Self {
@@ -113,7 +114,7 @@ impl Envelope {
                 version,
                 load_ms,
                 stamps,
-                loaded_at_ms,
+                loaded_at,
                 life,
                 payload: rest.split_to(len),
             })
@@ -132,8 +133,10 @@ mod tests {
             fields: Vec<(u8, u16, u32, [u64; 3], Vec<u8>)>, at: prop::sample::Index, xor in 1u8..
         ) {
             let envelope = |(codec, version, load_ms, times, payload): (_, _, _, [u64; 3], Vec<u8>)| {
-                let life = ExpiryTimes { fresh_until_ms: times[0], stale_until_ms: times[1], kept_until_ms: times[2] };
-                Envelope { codec, version, load_ms, stamps: !times[1], loaded_at_ms: !times[0], life, payload: payload.into() }
+                let [fresh_until, stale_until, kept_until] = times.map(UnixTime::from_ms);
+                let life = ExpiryTimes { fresh_until, stale_until, kept_until };
+                let loaded_at = UnixTime::from_ms(!times[0]);
+                Envelope { codec, version, load_ms, stamps: !times[1], loaded_at, life, payload: payload.into() }
             };
             let envelopes: Vec<_> = fields.into_iter().map(envelope).collect();
             let stored = Envelope::encode_all(&envelopes);

@@ -9,6 +9,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use rondache_protocol::time::UnixTime;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::envelope::ExpiryTimes;
@@ -96,7 +97,7 @@ impl LoadLimit {
             limit,
             nested_load_permit,
             outer: outer.cloned(),
-            expiry_cap: ExpiryTimes::all_at(u64::MAX).into(),
+            expiry_cap: ExpiryTimes::all_at(UnixTime::MAX).into(),
         })
     }
 

@@ -19,6 +19,7 @@ use std::{
 
 use bytes::Bytes;
 use moka::policy::EvictionPolicy;
+use rondache_protocol::time::UnixTime;
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep, timeout},
@@ -87,19 +88,15 @@ pub(super) struct Settings<K, V> {
 impl<K, V> Settings<K, V> {
     /// The longest time from the start of a load to the end of its value.
     pub(super) fn life_ms(&self) -> u64 {
-        self.expiry_times(self.ttl, 0.0, 0).kept_until_ms + clamped_millis(self.load_timeout)
+        self.expiry_times(self.ttl, 0.0, UnixTime::ZERO).kept_until.as_ms() + clamped_millis(self.load_timeout)
     }
 
     /// Returns the expiry times of a value whose TTL is shortened by the share `jitter`.
-    pub(super) fn expiry_times(&self, ttl: Duration, jitter: f64, now_ms: u64) -> ExpiryTimes {
-        let fresh_until_ms = now_ms + clamped_millis(clamp_duration(ttl).mul_f64(1.0 - jitter));
-        let stale_until_ms = fresh_until_ms + clamped_millis(self.stale_while_revalidate.unwrap_or(ttl / 10));
-        let kept_until_ms = stale_until_ms.max(fresh_until_ms + clamped_millis(self.stale_if_error.unwrap_or(ttl)));
-        if ttl.is_zero() {
-            ExpiryTimes::all_at(now_ms)
-        } else {
-            ExpiryTimes { fresh_until_ms, stale_until_ms, kept_until_ms }
-        }
+    pub(super) fn expiry_times(&self, ttl: Duration, jitter: f64, now: UnixTime) -> ExpiryTimes {
+        let fresh_until = now + clamped_millis(clamp_duration(ttl).mul_f64(1.0 - jitter));
+        let stale_until = fresh_until + clamped_millis(self.stale_while_revalidate.unwrap_or(ttl / 10));
+        let kept_until = stale_until.max(fresh_until + clamped_millis(self.stale_if_error.unwrap_or(ttl)));
+        if ttl.is_zero() { ExpiryTimes::all_at(now) } else { ExpiryTimes { fresh_until, stale_until, kept_until } }
     }
 }
 
@@ -229,7 +226,7 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Debu
                 && (envelope.stamps != 0) == self.settings.tags.is_some();
             let value = is_own.then(|| (self.decode)(&envelope.payload).ok())??;
             // Apply this table's TTL: the process that wrote the value may use a longer one.
-            let life = envelope.life.capped(self.settings.expiry_times(self.settings.ttl, 0.0, envelope.loaded_at_ms));
+            let life = envelope.life.capped(self.settings.expiry_times(self.settings.ttl, 0.0, envelope.loaded_at));
             Some((ValueWithExpiry { value, life }, envelope))
         })
     }
@@ -323,10 +320,10 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Debu
             Err(failure) => return NextJobStep::Load(Err(failure)),
         };
 
-        let now_ms = store.now_ms();
+        let now = store.now();
         let (dated, own) = value.as_ref().and_then(|stored| self.decode_stored(stored)).unzip();
         let is_new = job.stored != value && own.as_ref().is_some_and(|own| own.stamps == stamps);
-        if let Some(dated) = dated.filter(|dated| is_new && now_ms < dated.life.fresh_until_ms) {
+        if let Some(dated) = dated.filter(|dated| is_new && now < dated.life.fresh_until) {
             job.flight.publish(Ok(dated), asked_at);
             job.flight.end();
             match &token {
@@ -355,13 +352,13 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Debu
         // Our write replaces the whole key, so it must include the values of other table versions. It cannot bring back
         // an invalidated value, because an invalidation makes the write fail. Cap the expiry of those values at the
         // key's TTL, so that the write does not extend their life.
-        let cap = ExpiryTimes::all_at(ttl_ms.map_or(u64::MAX, |ttl_ms| now_ms + ttl_ms));
+        let cap = ExpiryTimes::all_at(ttl_ms.map_or(UnixTime::MAX, |ttl_ms| now + ttl_ms));
         let others = value.iter().flat_map(Envelope::decode_all).filter(|other| Some(other) != own.as_ref());
         let others = others.map(|other| Envelope { life: other.life.capped(cap), ..other });
         NextJobStep::Load(Ok((
             token,
             stamps,
-            others.filter(|other| now_ms < other.life.kept_until_ms).take(VERSIONS_MAX - 1).collect(),
+            others.filter(|other| now < other.life.kept_until).take(VERSIONS_MAX - 1).collect(),
         )))
     }
 
@@ -411,11 +408,11 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Debu
 
         let settings = &self.settings;
         let load_ms = clamped_millis(began.elapsed()).try_into().unwrap_or(u32::MAX);
-        let loaded_at_ms = self.cache.store.now_ms();
+        let loaded_at = self.cache.store.now();
         let seal = |value: V| {
             let ttl = settings.ttl_of.as_ref().map_or(settings.ttl, |ttl_of| ttl_of(&value).min(settings.ttl));
             let life = settings
-                .expiry_times(ttl, TTL_JITTER_MAX * fastrand::f64(), loaded_at_ms)
+                .expiry_times(ttl, TTL_JITTER_MAX * fastrand::f64(), loaded_at)
                 .capped(*permit.expiry_cap.lock());
 
             // Check that the value decodes. An undecodable value would be stored, and still be reloaded on every call.
@@ -431,7 +428,7 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Debu
                 version: settings.version,
                 load_ms,
                 stamps: 0,
-                loaded_at_ms,
+                loaded_at,
                 life,
                 payload,
             };
@@ -459,7 +456,7 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Debu
             self.failed_at.insert_if(name, Instant::now(), 1, |_| true);
         }
 
-        if let Some((dated, envelope)) = result.ok().filter(|(dated, _)| store.now_ms() < dated.life.kept_until_ms) {
+        if let Some((dated, envelope)) = result.ok().filter(|(dated, _)| store.now() < dated.life.kept_until) {
             let bytes = ENTRY_OVERHEAD_BYTES
                 + name.len()
                 + envelope.as_ref().map_or(ASSUMED_UNENCODABLE_BYTES, |own| own.payload.len());
@@ -498,13 +495,13 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Debu
         let store = &self.cache.store;
         let (token, stamps, others) = lease.as_ref().map_err(|failure| *failure)?;
         let envelopes = [&[Envelope { stamps: *stamps, ..own.ok_or(Failure::Refused)? }], &others[..]].concat();
-        let end_ms = envelopes.iter().map(|envelope| envelope.life.kept_until_ms).max().unwrap_or(0);
+        let end = envelopes.iter().map(|envelope| envelope.life.kept_until).max().unwrap_or(UnixTime::ZERO);
 
         // Valkey and Redis have no leases, so they would accept an outdated value. As a partial substitute, skip the
         // write if this process has invalidated the key during the load.
         let is_outdated = || *token == Token::Unchecked && !flight.is_joinable();
         let sent_at = LogicalTime::now();
-        let ttl_ms = end_ms.saturating_sub(store.now_ms()).max(1);
+        let ttl_ms = end.ms_since(store.now()).max(1);
         if !is_outdated() && store.fill(&flight.name, token, Envelope::encode_all(&envelopes), ttl_ms).await? {
             self.unstored.invalidate(&flight.name);
             // The token proves that the key was not invalidated during the load, but says nothing of its tags.

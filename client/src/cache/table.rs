@@ -13,6 +13,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use rondache_protocol::time::UnixTime;
 use tokio::{
     sync::watch,
     time::{Instant, timeout_at},
@@ -301,17 +302,17 @@ where
             metrics.counters.read_failures.increment();
         }
 
-        let now_ms = cache.store.now_ms();
+        let now = cache.store.now();
         let (stored, tracked) = read.unwrap_or_default();
         wanted.due = stored;
         match wanted.due.as_ref().map(|stored| self.core.decode_stored(stored)) {
             Some(Some((_, envelope))) if stamps != Ok(Some(envelope.stamps)) => wanted.expired = None,
-            Some(Some((dated, envelope))) if !dated.life.should_refresh(envelope.load_ms, now_ms) => {
+            Some(Some((dated, envelope))) if !dated.life.should_refresh(envelope.load_ms, now) => {
                 if let Some((local, tracked)) = local.as_ref().zip(tracked) {
                     // Keep the local copy for half of the remaining TTL. So the store is read more often near expiry,
                     // and one of these reads triggers the refresh.
-                    let until = Instant::now()
-                        + LOCAL_TTL_MAX.min(Duration::from_millis((dated.life.fresh_until_ms - now_ms) / 2));
+                    let until =
+                        Instant::now() + LOCAL_TTL_MAX.min(Duration::from_millis((dated.life.fresh_until - now) / 2));
                     let entry = LocalValue { value: dated.value.clone(), until, tracked };
                     local.insert_if(&wanted.name, entry, 1, |present| Some(present) == generation);
                 }
@@ -319,7 +320,7 @@ where
                 wanted.due = None;
                 return;
             }
-            Some(Some((dated, _))) => self.use_due_value(wanted, dated, call, now_ms),
+            Some(Some((dated, _))) => self.use_due_value(wanted, dated, call, now),
             Some(None) => metrics.counters.undecodable.increment(),
             None => {}
         }
@@ -327,7 +328,7 @@ where
         if let Some(kept) = unstored.get(&wanted.name).filter(|_| call.outer.is_none())
             && (has_failed || kept.failure == Failure::Refused)
             && Instant::now() < kept.until
-            && now_ms < kept.dated.life.fresh_until_ms
+            && now < kept.dated.life.fresh_until
             && !cache.tag_invalidations.has_any_since(&kept.tags, kept.load_began_at)
         {
             wanted.found = Some(kept.dated.clone());
@@ -342,15 +343,15 @@ where
         wanted: &mut KeyLookup<K, V, E>,
         dated: ValueWithExpiry<V>,
         call: &CallContext,
-        now_ms: u64,
+        now: UnixTime,
     ) {
         let life = dated.life;
         let since_failure = self.core.failed_at.get(&wanted.name).map_or(Duration::MAX, |at| at.elapsed());
-        if now_ms >= life.kept_until_ms {
+        if now >= life.kept_until {
             return;
         }
 
-        if now_ms >= if call.outer.is_some() { life.fresh_until_ms } else { life.stale_until_ms } {
+        if now >= if call.outer.is_some() { life.fresh_until } else { life.stale_until } {
             // Wait for a reload only if no load has failed recently. Otherwise return the expired value at once.
             if since_failure > 2 * FAILED_LOAD_BACKOFF + self.core.settings.load_timeout {
                 wanted.expired = Some(dated);
@@ -360,7 +361,7 @@ where
         }
 
         wanted.found = Some(dated);
-        wanted.is_stale = now_ms >= life.fresh_until_ms;
+        wanted.is_stale = now >= life.fresh_until;
         wanted.due.take_if(|_| since_failure < FAILED_LOAD_BACKOFF);
     }
 

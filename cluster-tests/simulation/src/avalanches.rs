@@ -2,6 +2,7 @@
 
 use rondache_commands::executor::harness::Harness;
 use rondache_config::settings::Settings;
+use rondache_protocol::time::{BootTime, UnixTime};
 use rondache_store::sample::{Policy, SIMULATED_SIZES, SamplerInputs};
 use rondache_system::clock::simulated::{self, Times};
 use serde_json::Value;
@@ -36,7 +37,7 @@ impl Site {
         assert_eq!(site.node.run("CONFIG SET keep kept: shield-rules shielded:"), "+OK|");
         let rooms = [f64::INFINITY; SIMULATED_SIZES];
         let policy = Policy::default();
-        site.node.node().store.sampler().tick(&SamplerInputs { limit_bytes: 0, rooms, policy, now_ms: 0 });
+        site.node.node().store.sampler().tick(&SamplerInputs { limit_bytes: 0, rooms, policy, now: UnixTime::ZERO });
         site.fill();
         site.peak_during(8);
         site
@@ -44,7 +45,7 @@ impl Site {
 
     fn fill(&mut self) {
         for key in 0..KEYS {
-            self.node.now_ms += u64::from(key % 50 == 0);
+            self.node.now += u64::from(key % 50 == 0);
             self.send(self.workload.store, key);
         }
     }
@@ -58,23 +59,23 @@ impl Site {
     }
 
     /// Runs the clients, and returns the loads of the worst second, and its end.
-    fn peak_during(&mut self, seconds: u64) -> (u64, u64) {
+    fn peak_during(&mut self, seconds: u64) -> (u64, UnixTime) {
         let Workload { store, read, reads_per_ms, skew, .. } = self.workload;
         let second = |_| {
             let mut loads = 0;
             for step in 0..1000 * reads_per_ms {
-                self.node.now_ms += u64::from(step % reads_per_ms == 0);
+                self.node.now += u64::from(step % reads_per_ms == 0);
                 let key = (self.random.f64().powi(skew) * KEYS as f64) as u64;
                 loads += u64::from(self.send(read, key) && !self.send(store, key));
             }
             self.node.take_effects();
-            (loads, self.node.now_ms)
+            (loads, self.node.now)
         };
         (0..seconds).map(second).max().expect("a second")
     }
 
     fn avalanche(&mut self) -> Value {
-        simulated::set(Some(Times { unix_ms: self.node.now_ms, boot_ms: 0 }));
+        simulated::set(Some(Times { unix_time: self.node.now, boot_time: BootTime::ZERO }));
         let advice: Value = serde_json::from_str(&self.node.run_flattened("RONDACHE ADVISE")).expect("JSON");
         advice["forecast"]["avalanches"][0].clone()
     }
@@ -100,11 +101,12 @@ fn forecast_has_the_time_and_the_peak_of_the_loads() {
     ] {
         let mut site = Site::start(workload);
         let avalanche = site.avalanche();
-        let (peak, peak_ms) = site.peak_during(90);
+        let (peak, peak_at) = site.peak_during(90);
 
         let [loads, until_ms] = ["loads_per_s", "until_ms"].map(|name| avalanche[name].as_u64().unwrap_or(0));
-        let is_right = loads * 2 < peak * 3 && peak * 2 < loads * 3 && peak_ms.abs_diff(until_ms) < 5_000;
-        assert!(is_right, "{workload:?}: {peak} at {peak_ms} after {avalanche}");
+        let is_right =
+            loads * 2 < peak * 3 && peak * 2 < loads * 3 && peak_at.abs_diff(UnixTime::from_ms(until_ms)) < 5_000;
+        assert!(is_right, "{workload:?}: {peak} at {peak_at} after {avalanche}");
     }
 }
 
@@ -154,7 +156,7 @@ fn avalanche_gets_no_command_that_may_harm_or_hardly_helps() {
     ] {
         let mut site = Site::start(workload);
         // Less time is left for early loads.
-        site.node.now_ms += 35_000;
+        site.node.now += 35_000;
 
         let avalanche = site.avalanche();
         assert!(commands_of(&avalanche).is_empty(), "{workload:?}: {avalanche}");

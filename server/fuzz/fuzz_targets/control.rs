@@ -11,7 +11,10 @@ use rondache_cluster::{
 };
 use rondache_fuzz::{member, pieces};
 use rondache_peers::bus::control::{Answer, Control, Question};
-use rondache_protocol::bus::{changes::ChangeList, codec, identity::Identity};
+use rondache_protocol::{
+    bus::{changes::ChangeList, codec, identity::Identity},
+    time::ComponentTime,
+};
 use serde::{Serialize, de::DeserializeOwned};
 
 /// Few slots, because a coordinator checks all of them in each step.
@@ -49,21 +52,21 @@ fuzz_target!(|input: &[u8]| {
     let settings = Settings { slots: SLOTS, ..Settings::default() };
     let mut coordinator = Coordinator::new(me.identity, settings, Box::new(BalancedPlacer), 1);
     let mut storage = AcceptingStorage;
-    let mut now_ms = 1_000_000;
-    let io = &mut Io { now_ms, storage: &mut storage, out: &mut Vec::new() };
+    let mut now = ComponentTime::from_ms(1_000_000);
+    let io = &mut Io { now, storage: &mut storage, out: &mut Vec::new() };
     coordinator.claim_vacant(io, 0..SLOTS, rondache_cluster::coordinator::FirstClaimKind::First);
-    coordinator.view_changed(&mut Io { now_ms, storage: &mut storage, out: &mut Vec::new() }, view);
+    coordinator.view_changed(&mut Io { now, storage: &mut storage, out: &mut Vec::new() }, view);
     for piece in pieces(input) {
         read::<Question>(piece);
         read::<Answer>(piece);
         if let Some(Control::Coordinator(message)) = read(piece) {
             coordinator.on_message(
-                &mut Io { now_ms, storage: &mut storage, out: &mut Vec::new() },
+                &mut Io { now, storage: &mut storage, out: &mut Vec::new() },
                 peer.identity,
                 message,
             );
-            now_ms += 50;
-            coordinator.tick(&mut Io { now_ms, storage: &mut storage, out: &mut Vec::new() });
+            now += 50;
+            coordinator.tick(&mut Io { now, storage: &mut storage, out: &mut Vec::new() });
         }
     }
 });

@@ -2,6 +2,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
+use rondache_protocol::time::UnixTime;
 use rondache_store::{
     rdb::{
         RestoreChecks, dump,
@@ -16,7 +17,7 @@ fuzz_target!(|input: &[u8]| {
     for header in [b"REDIS0014", b"VALKEY080"] {
         let _ = read(&mut &[&header[..], input].concat()[..], &limits, |record| {
             if let Record::Key { value, .. } = record
-                && let Some(payload) = dump(value.as_value(), 0)
+                && let Some(payload) = dump(value.as_value(), UnixTime::ZERO)
             {
                 restore(&payload, &limits, RestoreChecks::ALL).expect("it was written here");
             }

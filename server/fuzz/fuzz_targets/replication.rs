@@ -10,6 +10,7 @@ use rondache_protocol::{
         put_slot_copy_start,
     },
     slot::slot_of,
+    time::UnixTime,
 };
 use rondache_runtime::replication::apply::Applier;
 use rondache_store::util::crc64;
@@ -40,14 +41,18 @@ fuzz_target!(|input: &[u8]| {
                     let epoch = at.epoch;
                     let key = KEY_OF_PEER;
                     let payload = payload.as_slice();
-                    let entry = KeyRecord { slot, epoch, db: 0, deadline_ms: None, access: 0, key, payload };
+                    let entry = KeyRecord { slot, epoch, db: 0, deadline: None, access: 0, key, payload };
                     put_key_record(&mut frame, &entry);
                 }
                 // A command, as words that are separated by spaces.
                 3 => {
                     at.seq += 1;
                     let words: Vec<&[u8]> = rest.split(|byte| *byte == b' ').collect();
-                    put_effect_words(&mut frame, &EffectHead { slot, at, db: 0, now_ms: 1, write: None }, &words);
+                    put_effect_words(
+                        &mut frame,
+                        &EffectHead { slot, at, db: 0, now: UnixTime::from_ms(1), write: None },
+                        &words,
+                    );
                 }
                 _ => frame.extend_from_slice(rest),
             }

@@ -2,19 +2,20 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
+use rondache_protocol::time::UnixTime;
 use rondache_store::{
     rdb::{RestoreChecks, RestoredValue, dump, restore},
     types::limits::EncodingLimits,
     util::crc64,
 };
 
-const NOW_MS: u64 = 1_700_000_000_000;
+const NOW: UnixTime = UnixTime::from_ms(1_700_000_000_000);
 
 /// The RDB version that supports the most value types.
 const VERSION: u16 = 14;
 
 fn dump_of(restored: &RestoredValue<'_>) -> Option<Vec<u8>> {
-    dump(restored.as_value(), NOW_MS)
+    dump(restored.as_value(), NOW)
 }
 
 fuzz_target!(|input: &[u8]| {

@@ -63,7 +63,7 @@ fn first_write_of_an_idle_node_is_listed_with_the_present_time() {
     node.store.init_slot_states();
     node.store.set_records_effects(true);
     make_idle(&node);
-    let before_ms = clock::boot_ms();
+    let before_ms = clock::boot_time();
     assert!(LocalNode::new(&node).execute(b"SET", b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n", &mut Vec::new()));
     let list = node.store.with_slot_control(slot_of(b"k"), |control| control.changes(usize::MAX, before_ms));
     assert_eq!(list.changes[0].age_ms, 0);
@@ -72,10 +72,10 @@ fn first_write_of_an_idle_node_is_listed_with_the_present_time() {
 #[test]
 fn freeze_wakes_an_idle_node_and_holds_its_requests() {
     let node = Node::new(settings());
-    node.cluster.guard.arm(600, clock::boot_ms() - 1000);
+    node.cluster.guard.arm(600, clock::boot_time() - 1000);
     make_idle(&node);
     node.record_freeze_guard_heartbeat();
-    assert!(!node.activity.is_idle() && !node.cluster.guard.may_run_requests(clock::boot_ms()));
+    assert!(!node.activity.is_idle() && !node.cluster.guard.may_run_requests(clock::boot_time()));
 }
 
 #[test]
@@ -85,12 +85,12 @@ fn deadline_of_a_key_wakes_an_idle_node() {
     let mut client = formed.connect(0);
 
     node.housekeeping.pause(true);
-    let deadline_ms = clock::unix_ms() + 2 * EXPIRES_SOON_MS;
-    client.assert_reply(&format!("SET k v PXAT {deadline_ms}"), "+OK|");
+    let deadline = clock::unix_time() + 2 * EXPIRES_SOON_MS;
+    client.assert_reply(&format!("SET k v PXAT {deadline}"), "+OK|");
     wait_for_idle_state(&formed, true);
 
     for (before_ms, is_soon) in [(EXPIRES_SOON_MS + 1, false), (EXPIRES_SOON_MS, true)] {
-        let mut ks = Keyspace::new(&node.store, &node.hub, CommandContext::background_at(deadline_ms - before_ms));
+        let mut ks = Keyspace::new(&node.store, &node.hub, CommandContext::background_at(deadline - before_ms));
         let mut sweeper = Sweeper::default();
         // Sweep all shards twice, because the sweeper skips a shard that happens to be locked.
         assert_eq!((0..2 * SHARDS).any(|_| sweeper.step(&mut ks).expires_soon), is_soon);

@@ -11,7 +11,10 @@ use rondache_peers::{
     bus::forwarding::PlainDial,
     routing::{Peer, PeerIndex, Route},
 };
-use rondache_protocol::slot::{SLOTS, slot_of};
+use rondache_protocol::{
+    slot::{SLOTS, slot_of},
+    time::UnixTime,
+};
 use rondache_server::{Node, RunningNode, Settings};
 use rondache_test_kit::wire::Wire;
 
@@ -112,7 +115,7 @@ impl Cluster {
             if route == Route::Mine {
                 _ = control.unpark()
             } else {
-                control.park(0)
+                control.park(UnixTime::ZERO)
             }
             self.routing(at).set(slot, route, false);
         });

@@ -4,6 +4,7 @@ use std::{collections::HashMap, time::Duration};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rondache_protocol::time::UnixTime;
 use tokio::time::Instant;
 
 use super::reply::{Fetched, Token};
@@ -16,7 +17,7 @@ pub(crate) struct InMemory {
 #[derive(Default)]
 struct KeyState {
     value: Option<Bytes>,
-    until_ms: u64,
+    until: UnixTime,
     /// The lease tokens issued since the last write, each with its time of issue.
     leases: Vec<(Token, Instant)>,
 }
@@ -26,18 +27,19 @@ impl InMemory {
         Self { began: Instant::now(), keys: Mutex::default() }
     }
 
-    pub(super) fn now_ms(&self) -> u64 {
-        self.began.elapsed().as_millis() as u64
+    /// A simulated Unix time, which begins at zero and follows tokio's clock. No other process sees it.
+    pub(super) fn now(&self) -> UnixTime {
+        UnixTime::from_duration(self.began.elapsed())
     }
 
     pub(super) fn get(&self, name: &Bytes) -> Option<Bytes> {
-        self.keys.lock().get(name).filter(|key| self.now_ms() < key.until_ms)?.value.clone()
+        self.keys.lock().get(name).filter(|key| self.now() < key.until)?.value.clone()
     }
 
     pub(super) fn fetch(&self, name: &Bytes, renews: bool, lease: Duration) -> Fetched {
         let mut keys = self.keys.lock();
         let key = keys.entry(name.clone()).or_default();
-        let value = key.value.clone().filter(|_| self.now_ms() < key.until_ms);
+        let value = key.value.clone().filter(|_| self.now() < key.until);
         let is_free = key.leases.last().is_none_or(|(_, given)| given.elapsed() >= lease);
         let token =
             (is_free && (renews || value.is_none())).then(|| Token::Lease(fastrand::u64(..).to_string().into()));
@@ -48,8 +50,7 @@ impl InMemory {
     pub(super) fn fill(&self, name: &Bytes, token: &Token, value: Bytes, ttl_ms: u64) -> bool {
         let mut keys = self.keys.lock();
         let key = keys.get_mut(name).filter(|key| key.leases.iter().any(|(given, _)| given == token));
-        key.map(|key| *key = KeyState { value: Some(value), until_ms: self.now_ms() + ttl_ms, leases: Vec::new() })
-            .is_some()
+        key.map(|key| *key = KeyState { value: Some(value), until: self.now() + ttl_ms, leases: Vec::new() }).is_some()
     }
 
     pub(super) fn release(&self, name: &Bytes, token: &Token) {
@@ -59,11 +60,7 @@ impl InMemory {
     }
 
     pub(super) fn extend(&self, name: &Bytes, ttl_ms: u64) {
-        self.keys
-            .lock()
-            .get_mut(name)
-            .into_iter()
-            .for_each(|key| key.until_ms = key.until_ms.max(self.now_ms() + ttl_ms));
+        self.keys.lock().get_mut(name).into_iter().for_each(|key| key.until = key.until.max(self.now() + ttl_ms));
     }
 
     pub(super) fn delete(&self, name: &Bytes) {

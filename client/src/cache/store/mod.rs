@@ -15,6 +15,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use rondache_protocol::time::UnixTime;
 
 pub(super) use self::{
     in_memory::InMemory,
@@ -31,10 +32,12 @@ pub(super) enum Store {
 
 impl Store {
     /// Returns the current time on the clock by which values expire.
-    pub(super) fn now_ms(&self) -> u64 {
+    pub(super) fn now(&self) -> UnixTime {
         match self {
-            Self::Remote(_) => SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64,
-            Self::InMemory(map) => map.now_ms(),
+            Self::Remote(_) => {
+                UnixTime::from_duration(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
+            }
+            Self::InMemory(map) => map.now(),
         }
     }
 

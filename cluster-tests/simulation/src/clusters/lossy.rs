@@ -3,6 +3,8 @@
 
 use std::{collections::BTreeMap, ops::Range};
 
+use rondache_protocol::time::ComponentTime;
+
 /// Linux's first pause before it sends a packet again, and the same for the first packet of a connection.
 const RETRANSMISSION_MS: u64 = 200;
 const SYN_RETRANSMISSION_MS: u64 = 1_000;
@@ -14,7 +16,7 @@ pub(super) struct LossyHost {
     pub(super) host: usize,
     percent: u8,
     /// When the fault ends. The time of a reconnection is drawn in advance, and must not outlast that.
-    until_ms: u64,
+    until: ComponentTime,
     /// Whether packets to the host are lost, too, and not only those from it.
     loses_incoming: bool,
     /// How many packets a control message needs. The rows of 16,384 slots need more than the few simulated ones.
@@ -26,18 +28,18 @@ pub(super) struct LossyHost {
 #[derive(Debug, Default)]
 struct ControlLink {
     /// Messages wait until this time behind a lost packet, or for a new connection.
-    stalled_until_ms: u64,
+    stalled_until: ComponentTime,
     /// Messages from before this time are lost with the connection.
-    breaks_ms: u64,
+    breaks_at: ComponentTime,
     /// From a failed handshake until one succeeds, the sender ignores the receiver's gossip: see `thread/reach.rs`.
-    unreachable_ms: Range<u64>,
+    unreachable: Range<ComponentTime>,
 }
 
 impl LossyHost {
-    pub(super) fn new(host: usize, until_ms: u64, random: &mut fastrand::Rng) -> Self {
+    pub(super) fn new(host: usize, until: ComponentTime, random: &mut fastrand::Rng) -> Self {
         Self {
             host,
-            until_ms,
+            until,
             percent: random.u8(30..=35),
             loses_incoming: random.u8(..4) > 0,
             packets_per_message: random.u8(1..=6),
@@ -74,50 +76,50 @@ impl LossyHost {
     }
 
     /// When a control message gets through. `None`: it is lost with its connection.
-    pub(super) fn control_passage_ms(
+    pub(super) fn control_passage(
         &mut self,
         random: &mut fastrand::Rng,
         hosts: (usize, usize),
-        now_ms: u64,
-    ) -> Option<u64> {
+        now: ComponentTime,
+    ) -> Option<ComponentTime> {
         let mut link = self.links.remove(&hosts).unwrap_or_default();
-        if now_ms > link.stalled_until_ms {
+        if now > link.stalled_until {
             let delays_ms = (0..self.packets_per_message).map(|_| self.packet_delay_ms(random));
             link = match delays_ms.max().unwrap_or(0) {
-                delay_ms @ ..=TCP_TIMEOUT_MS => ControlLink { stalled_until_ms: now_ms + delay_ms, ..link },
-                _ => self.reconnect(random, now_ms + TCP_TIMEOUT_MS),
+                delay_ms @ ..=TCP_TIMEOUT_MS => ControlLink { stalled_until: now + delay_ms, ..link },
+                _ => self.reconnect(random, now + TCP_TIMEOUT_MS),
             };
         }
 
-        let passage_ms = (now_ms >= link.breaks_ms).then_some(link.stalled_until_ms);
+        let passage = (now >= link.breaks_at).then_some(link.stalled_until);
         self.links.insert(hosts, link);
-        passage_ms
+        passage
     }
 
-    fn reconnect(&self, random: &mut fastrand::Rng, breaks_ms: u64) -> ControlLink {
-        let mut open_ms = breaks_ms;
+    fn reconnect(&self, random: &mut fastrand::Rng, breaks_at: ComponentTime) -> ControlLink {
+        let mut open_at = breaks_at;
         loop {
-            let delay_ms = if open_ms < self.until_ms { self.handshake_delay_ms(random) } else { 0 };
-            open_ms += delay_ms.min(TCP_TIMEOUT_MS);
+            let delay_ms = if open_at < self.until { self.handshake_delay_ms(random) } else { 0 };
+            open_at += delay_ms.min(TCP_TIMEOUT_MS);
             if delay_ms <= TCP_TIMEOUT_MS {
-                let unreachable_ms = breaks_ms + TCP_TIMEOUT_MS..open_ms;
-                return ControlLink { stalled_until_ms: open_ms, breaks_ms, unreachable_ms };
+                let unreachable = breaks_at + TCP_TIMEOUT_MS..open_at;
+                return ControlLink { stalled_until: open_at, breaks_at, unreachable };
             }
         }
     }
 
     /// When a datagram gets through, or else its copy on the control link. `None`: never, or the receiver ignores it.
-    pub(super) fn datagram_passage_ms(
+    pub(super) fn datagram_passage(
         &mut self,
         random: &mut fastrand::Rng,
         (from, to): (usize, usize),
-        now_ms: u64,
-    ) -> Option<u64> {
-        let copy_ms = self.control_passage_ms(random, (from, to), now_ms);
+        now: ComponentTime,
+    ) -> Option<ComponentTime> {
+        let copy_at = self.control_passage(random, (from, to), now);
         let is_lost = (from == self.host || self.loses_incoming) && self.loses_packet(random);
-        let passage_ms = if is_lost { copy_ms? } else { now_ms };
+        let passage = if is_lost { copy_at? } else { now };
 
-        let is_ignored = self.links.get(&(to, from)).is_some_and(|link| link.unreachable_ms.contains(&passage_ms));
-        (!is_ignored).then_some(passage_ms)
+        let is_ignored = self.links.get(&(to, from)).is_some_and(|link| link.unreachable.contains(&passage));
+        (!is_ignored).then_some(passage)
     }
 }

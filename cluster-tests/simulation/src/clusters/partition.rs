@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rondache_linearizable::Action;
+use rondache_protocol::time::ComponentTime;
 
 use super::{
     clients::{CheckedKey, MinorityReply},
@@ -21,7 +22,7 @@ pub(super) fn cut_in_two(world: &mut World) {
     let without_quorum = if count * 2 < hosts.len() { side.clone() } else { BTreeSet::from_iter(hosts) };
     world.history.cut_off.clone_from(&without_quorum);
 
-    let cut_ms = world.now_ms;
+    let cut_at = world.now;
     let is_one_way = world.random.u8(..4) == 0;
     // In a one-way cut the minority still gets slot table updates, and gives up its slots. So expect no node to keep
     // any.
@@ -31,8 +32,8 @@ pub(super) fn cut_in_two(world: &mut World) {
     world.run(ms);
 
     world.heal();
-    let healed_ms = world.now_ms;
-    check_minority_replies(world, cut_ms + QUORUM_LOSS_DETECTION_MS..healed_ms, &owners);
+    let healed_at = world.now;
+    check_minority_replies(world, cut_at + QUORUM_LOSS_DETECTION_MS..healed_at, &owners);
 
     let ms = world.random.u64(0..3_000);
     world.run(ms);
@@ -42,10 +43,10 @@ pub(super) fn cut_in_two(world: &mut World) {
 /// Checks the replies of nodes without a quorum. Covers only requests sent after all these nodes had noticed the loss
 /// of the quorum. The nodes must refuse writes. They may serve reads of slots that they owned before the cut, but the
 /// values must not change.
-fn check_minority_replies(world: &World, while_ms: std::ops::Range<u64>, owners: &BTreeMap<u16, usize>) {
+fn check_minority_replies(world: &World, period: std::ops::Range<ComponentTime>, owners: &BTreeMap<u16, usize>) {
     let mut values: BTreeMap<(usize, CheckedKey), Action> = BTreeMap::new();
-    for MinorityReply { host, ask, called_ms, told_ms, outcome } in &world.history.minority_replies {
-        if !while_ms.contains(called_ms) || !while_ms.contains(told_ms) {
+    for MinorityReply { host, ask, called_at, told_at, outcome } in &world.history.minority_replies {
+        if !period.contains(called_at) || !period.contains(told_at) {
             continue;
         }
 
@@ -59,7 +60,7 @@ fn check_minority_replies(world: &World, while_ms: std::ops::Range<u64>, owners:
 
         if !is_right {
             world.fail(&format!(
-                "host {host}, without a quorum, answered {ask:?} of {called_ms} ms with {outcome:?} at {told_ms} ms; owners \
+                "host {host}, without a quorum, answered {ask:?} of {called_at} ms with {outcome:?} at {told_at} ms; owners \
                  were {owners:?}, and read was {values:?}"
             ));
         }

@@ -98,7 +98,7 @@ pub(super) fn push_on_both_sides(world: &mut World) {
     world.cut_off(&BTreeSet::from([0]), false);
     world.run(5_000);
 
-    let list = format!("jobs:{}", world.now_ms);
+    let list = format!("jobs:{}", world.now);
     let losses = world.reported_losses();
     let mut pushes = [world.random.i64(1..5), world.random.i64(50..200)];
     world.random.shuffle(&mut pushes);

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use rondache_cluster::simulation::Network;
-use rondache_protocol::bus::identity::Identity;
+use rondache_protocol::{bus::identity::Identity, time::ComponentTime};
 
 use super::lossy::{LossyHost, TCP_TIMEOUT_MS};
 
@@ -43,13 +43,13 @@ pub(super) struct Wire {
     pub(super) is_open: bool,
     pub(super) used_for: WirePurpose,
     /// For each sender: when its last bytes arrive.
-    last_ms: [u64; 2],
+    last_arrival: [ComponentTime; 2],
     /// For each sender: bytes that are delivered after the end of a cut.
     held: [VecDeque<Vec<u8>>; 2],
-    held_since_ms: Option<u64>,
+    held_since: Option<ComponentTime>,
     patience_ms: u64,
     /// When the connection breaks, because a packet was lost too often.
-    breaks_ms: Option<u64>,
+    breaks_at: Option<ComponentTime>,
 }
 
 /// How long a connection survives a partition with undelivered bytes: see `set_tcp_timeouts` in `bus/relay.rs`.
@@ -80,11 +80,11 @@ impl Wires {
             via,
             is_open: false,
             used_for,
-            last_ms: [0; 2],
+            last_arrival: [ComponentTime::ZERO; 2],
             held: Default::default(),
-            held_since_ms: None,
+            held_since: None,
             patience_ms: random.u64(SEND_TIMEOUT_MS),
-            breaks_ms: None,
+            breaks_at: None,
         };
         self.wires.insert(self.dialled, wire);
         self.dialled
@@ -121,19 +121,23 @@ impl Wires {
 
     /// Returns the connections that have timed out in a partition, and the held bytes of those whose partition has
     /// healed.
-    pub(super) fn poll_stalled_wires(&mut self, network: &Network, now_ms: u64) -> (Vec<u64>, Vec<DelayedBytes>) {
+    pub(super) fn poll_stalled_wires(
+        &mut self,
+        network: &Network,
+        now: ComponentTime,
+    ) -> (Vec<u64>, Vec<DelayedBytes>) {
         let mut given_up = Vec::new();
         let mut goes_on = Vec::new();
         for (id, wire) in &mut self.wires {
-            if wire.breaks_ms.is_some_and(|breaks_ms| now_ms >= breaks_ms) {
+            if wire.breaks_at.is_some_and(|breaks_at| now >= breaks_at) {
                 given_up.push(*id);
             }
 
-            let Some(since_ms) = wire.held_since_ms else { continue };
-            if now_ms - since_ms > wire.patience_ms {
+            let Some(since) = wire.held_since else { continue };
+            if now - since > wire.patience_ms {
                 given_up.push(*id);
             } else if wire.is_path_up(network) {
-                wire.held_since_ms = None;
+                wire.held_since = None;
                 for side in 0..2 {
                     goes_on.extend(wire.held[side].drain(..).map(|bytes| (*id, side, bytes)));
                 }
@@ -160,40 +164,46 @@ impl Wire {
     }
 
     /// May lose the packet that `side` sends now. Bytes that wait behind a lost packet arrive together with it.
-    pub(super) fn risk_packet(&mut self, side: usize, lossy: &LossyHost, random: &mut fastrand::Rng, now_ms: u64) {
-        if !lossy.is_between((self.ends[0].0, self.ends[1].0)) || self.last_ms[side] > now_ms {
+    pub(super) fn risk_packet(
+        &mut self,
+        side: usize,
+        lossy: &LossyHost,
+        random: &mut fastrand::Rng,
+        now: ComponentTime,
+    ) {
+        if !lossy.is_between((self.ends[0].0, self.ends[1].0)) || self.last_arrival[side] > now {
             return;
         }
 
         let delay_ms = lossy.packet_delay_ms(random);
-        self.last_ms[side] = now_ms + delay_ms;
+        self.last_arrival[side] = now + delay_ms;
         if delay_ms > TCP_TIMEOUT_MS {
-            self.breaks_ms.get_or_insert(now_ms + TCP_TIMEOUT_MS);
+            self.breaks_at.get_or_insert(now + TCP_TIMEOUT_MS);
         }
     }
 
     /// Returns when bytes that `side` sends now will arrive. Returns `None` if they are held, together with all later
     /// ones, until a cut ends.
-    pub(super) fn arrival_ms(
+    pub(super) fn arrival(
         &mut self,
         side: usize,
         bytes: &mut Vec<u8>,
         (network, stream_bytes_per_s): (&Network, Option<u64>),
         random: &mut fastrand::Rng,
-        now_ms: u64,
-    ) -> Option<u64> {
+        now: ComponentTime,
+    ) -> Option<ComponentTime> {
         let hosts = (self.ends[side].0, self.ends[1 - side].0);
         // Hold the bytes even if only the opposite direction is cut, because TCP needs its acknowledgements.
-        if self.held_since_ms.is_some() || !self.is_path_up(network) {
-            self.held_since_ms.get_or_insert(now_ms);
+        if self.held_since.is_some() || !self.is_path_up(network) {
+            self.held_since.get_or_insert(now);
             self.held[side].push_back(std::mem::take(bytes));
             return None;
         }
 
-        let at_ms = now_ms + network.delay_ms(random, hosts);
+        let time = now + network.delay_ms(random, hosts);
         let bytes_per_s = stream_bytes_per_s.filter(|_| side == 0 && self.used_for != WirePurpose::Forward);
         let sending_ms = bytes_per_s.map_or(0, |bytes_per_s| bytes.len() as u64 * 1_000 / bytes_per_s);
-        self.last_ms[side] = self.last_ms[side].max(at_ms) + sending_ms;
-        Some(self.last_ms[side])
+        self.last_arrival[side] = self.last_arrival[side].max(time) + sending_ms;
+        Some(self.last_arrival[side])
     }
 }

@@ -135,10 +135,10 @@ fn repeated_crashes_of_one_node_do_not_cost_the_quorum() {
     for _ in 0..6 {
         net.crash(2);
         net.run_ms(5_000);
-        assert!((0..2).all(|at| net.view(at).has_quorum()), "at {} ms", net.now_ms());
+        assert!((0..2).all(|at| net.view(at).has_quorum()), "at {} ms", net.now());
         net.restart(2, 0);
         net.run_ms(2_000);
-        assert!((0..3).all(|at| net.view(at).has_quorum()), "at {} ms", net.now_ms());
+        assert!((0..3).all(|at| net.view(at).has_quorum()), "at {} ms", net.now());
     }
     assert_eq!(net.view(0).members.len(), 9, "none of the dead is forgotten yet");
 }
@@ -185,7 +185,7 @@ fn isolated_node_does_not_make_others_declare_live_members_dead() {
         for _ in 0..200 {
             net.run_ms(50);
             let sees = |net: &mut Network, from: usize, to: usize| net.view(from).is_alive(&net.identity(to));
-            assert!(sees(&mut net, 0, 1) && sees(&mut net, 1, 0), "seed {seed} at {} ms", net.now_ms());
+            assert!(sees(&mut net, 0, 1) && sees(&mut net, 1, 0), "seed {seed} at {} ms", net.now());
         }
         assert!((0..3).all(|at| net.view(at).live().count() == 3), "seed {seed}");
     }
@@ -260,7 +260,7 @@ fn replayed_datagrams_declare_no_member_dead() {
     net.replay_recorded_datagrams();
     for _ in 0..50 {
         net.run_ms(50);
-        assert!((0..4).all(|at| net.view(at).live().count() == 4), "at {} ms", net.now_ms());
+        assert!((0..4).all(|at| net.view(at).live().count() == 4), "at {} ms", net.now());
     }
     assert_eq!((0..4).map(|at| net.refuted_deaths(at)).sum::<u64>(), deaths);
 }
@@ -286,10 +286,10 @@ fn refuted_suspicion_has_no_consequence() {
 
     net.freeze(3);
     let is_suspected = |net: &mut Network| (0..3).any(|at| net.view(at).members[&suspect.id].health == Health::Suspect);
-    let frozen_at_ms = net.now_ms();
+    let frozen_at = net.now();
     while !is_suspected(&mut net) {
         net.run_ms(10);
-        assert!(net.now_ms() < frozen_at_ms + 2000, "nobody suspects it");
+        assert!(net.now() < frozen_at + 2000, "nobody suspects it");
     }
 
     net.thaw(3);
@@ -324,19 +324,19 @@ fn measure_death_detection(seed: u64, count: usize, loss: f64) -> DetectionTimeA
     let victim = (seed as usize * 7) % count;
     let identity = net.identity(victim);
     net.crash(victim);
-    let died_ms = net.now_ms();
+    let died_at = net.now();
 
     let others: Vec<usize> = (0..count).filter(|at| *at != victim).collect();
     let mut unaware = others.clone();
-    while !unaware.is_empty() && net.now_ms() < died_ms + 60_000 {
+    while !unaware.is_empty() && net.now() < died_at + 60_000 {
         net.run_ms(100);
         unaware.retain(|at| net.view(*at).is_alive(&identity));
     }
-    let known_ms = net.now_ms() - died_ms;
+    let known_ms = net.now() - died_at;
 
     net.run_ms(2000);
     let after = net.bytes_sent();
-    let busy_ms = net.now_ms() - died_ms;
+    let busy_ms = net.now() - died_at;
     let rate = |from: &[u64], to: &[u64], ms: u64| {
         others.iter().map(|at| (to[*at] - from[*at]) * 1000 / ms).max().unwrap_or_default()
     };

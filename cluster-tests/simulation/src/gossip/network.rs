@@ -9,9 +9,12 @@ use std::{
     time::Duration,
 };
 
-use rondache_protocol::bus::{
-    codec,
-    identity::{Identity, NodeId},
+use rondache_protocol::{
+    bus::{
+        codec,
+        identity::{Identity, NodeId},
+    },
+    time::ComponentTime,
 };
 
 use rondache_cluster::membership::{
@@ -63,9 +66,9 @@ enum NetworkDelivery {
 pub(super) struct Network {
     nodes: Vec<Node>,
     by_ip: HashMap<IpAddr, usize>,
-    events: BinaryHeap<Reverse<(u64, u64, usize, NetworkDelivery)>>,
+    events: BinaryHeap<Reverse<(ComponentTime, u64, usize, NetworkDelivery)>>,
     events_made: u64,
-    now_ms: u64,
+    now: ComponentTime,
     rng: fastrand::Rng,
     /// The share of datagrams that get lost.
     pub(super) loss: f64,
@@ -87,7 +90,7 @@ impl Network {
             by_ip: infos.iter().enumerate().map(|(at, info)| (info.addrs.bus.ip(), at)).collect(),
             events: BinaryHeap::new(),
             events_made: 0,
-            now_ms: 0,
+            now: ComponentTime::ZERO,
             rng: rng.fork(),
             loss: 0.0,
             delay_ms_max: 2,
@@ -96,21 +99,21 @@ impl Network {
 
         for (at, info) in infos.into_iter().enumerate() {
             let sealer = new_sealer(&info);
-            let mut membership = new_membership(info, rng.u64(..), 0);
-            membership.on_seed_member_list(0, entries.clone());
+            let mut membership = new_membership(info, rng.u64(..), ComponentTime::ZERO);
+            membership.on_seed_member_list(ComponentTime::ZERO, entries.clone());
             // Discard the initial gossip: all nodes already know each other.
             membership.take_outputs();
 
             let condition = ProcessState::Running;
             net.nodes.push(Node { membership, sealer, condition, side: 0, backlog: vec![], bytes_sent: 0 });
-            let due_ms = rng.u64(..100);
-            net.schedule(due_ms, at, NetworkDelivery::Tick);
+            let due_at = ComponentTime::from_ms(rng.u64(..100));
+            net.schedule(due_at, at, NetworkDelivery::Tick);
         }
         net
     }
 
-    pub(super) fn now_ms(&self) -> u64 {
-        self.now_ms
+    pub(super) fn now(&self) -> ComponentTime {
+        self.now
     }
 
     pub(super) fn identity(&self, at: usize) -> Identity {
@@ -139,15 +142,15 @@ impl Network {
     pub(super) fn restart(&mut self, at: usize, via: usize) {
         let before = self.identity(at);
         let info = info(before.id.0 + ID_STEP_PER_RESTART, before.generation + 1);
-        self.nodes[via].membership.on_joiner(self.now_ms, info.clone());
+        self.nodes[via].membership.on_joiner(self.now, info.clone());
         self.nodes[at].sealer = new_sealer(&info);
-        let mut membership = new_membership(info, self.rng.u64(..), self.now_ms);
-        membership.on_seed_member_list(self.now_ms, self.nodes[via].membership.member_records());
+        let mut membership = new_membership(info, self.rng.u64(..), self.now);
+        membership.on_seed_member_list(self.now, self.nodes[via].membership.member_records());
         self.nodes[at].membership = membership;
         self.nodes[at].condition = ProcessState::Running;
         self.dispatch_outputs(via);
         self.dispatch_outputs(at);
-        self.schedule(self.now_ms, at, NetworkDelivery::Tick);
+        self.schedule(self.now, at, NetworkDelivery::Tick);
     }
 
     /// The process stops (SIGSTOP). Messages to it wait.
@@ -161,7 +164,7 @@ impl Network {
         for parcel in std::mem::take(&mut self.nodes[at].backlog) {
             self.deliver(at, parcel);
         }
-        self.schedule(self.now_ms, at, NetworkDelivery::Tick);
+        self.schedule(self.now, at, NetworkDelivery::Tick);
     }
 
     /// Cuts these nodes off from the others.
@@ -174,7 +177,7 @@ impl Network {
     /// Sends all recorded datagrams again.
     pub(super) fn replay_recorded_datagrams(&mut self) {
         for (to, datagram) in self.recorded.take().unwrap_or_default() {
-            self.schedule(self.now_ms, to, NetworkDelivery::Datagram(datagram));
+            self.schedule(self.now, to, NetworkDelivery::Datagram(datagram));
         }
     }
 
@@ -183,7 +186,7 @@ impl Network {
     }
 
     pub(super) fn update_member_info(&mut self, at: usize, change: impl FnOnce(&mut MemberInfo)) {
-        self.nodes[at].membership.update_own_info(self.now_ms, change);
+        self.nodes[at].membership.update_own_info(self.now, change);
         self.dispatch_outputs(at);
     }
 
@@ -194,12 +197,12 @@ impl Network {
     }
 
     pub(super) fn forget(&mut self, at: usize, id: NodeId) -> bool {
-        let now_ms = self.now_ms();
-        self.nodes[at].membership.forget(now_ms, id)
+        let now = self.now();
+        self.nodes[at].membership.forget(now, id)
     }
 
     pub(super) fn depart(&mut self, at: usize) {
-        self.nodes[at].membership.depart(self.now_ms);
+        self.nodes[at].membership.depart(self.now);
         self.dispatch_outputs(at);
     }
 
@@ -210,39 +213,39 @@ impl Network {
     }
 
     pub(super) fn run_ms(&mut self, for_ms: u64) {
-        let until_ms = self.now_ms + for_ms;
-        while self.events.peek().is_some_and(|Reverse((at_ms, ..))| *at_ms <= until_ms) {
-            let Some(Reverse((at_ms, _, to, parcel))) = self.events.pop() else { break };
-            self.now_ms = at_ms;
+        let until = self.now + for_ms;
+        while self.events.peek().is_some_and(|Reverse((time, ..))| *time <= until) {
+            let Some(Reverse((time, _, to, parcel))) = self.events.pop() else { break };
+            self.now = time;
             match self.nodes[to].condition {
                 ProcessState::Running => self.deliver(to, parcel),
                 ProcessState::Frozen if parcel != NetworkDelivery::Tick => self.nodes[to].backlog.push(parcel),
                 ProcessState::Frozen | ProcessState::Crashed => {}
             }
         }
-        self.now_ms = until_ms;
+        self.now = until;
     }
 
     fn deliver(&mut self, to: usize, parcel: NetworkDelivery) {
-        let now_ms = self.now_ms;
+        let now = self.now;
         let Node { membership, sealer, .. } = &mut self.nodes[to];
         match parcel {
             NetworkDelivery::Datagram(datagram) => {
                 if let Ok(payload) = sealer.open(&datagram) {
-                    membership.on_gossip_payload(now_ms, &payload).expect("members make sense");
+                    membership.on_gossip_payload(now, &payload).expect("members make sense");
                 }
             }
             NetworkDelivery::Control(id, generation, bytes) => {
                 let message: Exchange = codec::decode(&bytes).expect("members make sense");
-                membership.on_exchange(now_ms, Identity { generation, id: NodeId(id) }, message);
+                membership.on_exchange(now, Identity { generation, id: NodeId(id) }, message);
             }
             NetworkDelivery::Absent(id, generation) => {
-                membership.on_connection_refused(now_ms, Identity { generation, id: NodeId(id) })
+                membership.on_connection_refused(now, Identity { generation, id: NodeId(id) })
             }
             NetworkDelivery::Tick => {
-                membership.tick(now_ms);
-                let due_ms = membership.next_due_ms().max(now_ms + 1);
-                self.schedule(due_ms, to, NetworkDelivery::Tick);
+                membership.tick(now);
+                let due_at = membership.next_due().max(now + 1);
+                self.schedule(due_at, to, NetworkDelivery::Tick);
             }
         }
 
@@ -280,7 +283,7 @@ impl Network {
                 }
                 Output::Probe(of) => {
                     if self.nodes[node_index(&of)].condition == ProcessState::Crashed {
-                        self.schedule(self.now_ms + 1, from, NetworkDelivery::Absent(of.id.0, of.generation));
+                        self.schedule(self.now + 1, from, NetworkDelivery::Absent(of.id.0, of.generation));
                     }
                 }
             }
@@ -290,18 +293,18 @@ impl Network {
     fn send_unless_partitioned(&mut self, from: usize, to: usize, parcel: NetworkDelivery) {
         if self.nodes[from].side == self.nodes[to].side {
             let delay_ms = self.rng.u64(..=self.delay_ms_max);
-            self.schedule(self.now_ms + delay_ms, to, parcel);
+            self.schedule(self.now + delay_ms, to, parcel);
         }
     }
 
-    fn schedule(&mut self, at_ms: u64, to: usize, parcel: NetworkDelivery) {
+    fn schedule(&mut self, time: ComponentTime, to: usize, parcel: NetworkDelivery) {
         self.events_made += 1;
-        self.events.push(Reverse((at_ms, self.events_made, to, parcel)));
+        self.events.push(Reverse((time, self.events_made, to, parcel)));
     }
 }
 
-fn new_membership(info: MemberInfo, seed: u64, now_ms: u64) -> Membership {
-    Membership::new(info, GossipSettings { forget_after: FORGET_DEAD_AFTER, ..GossipSettings::default() }, seed, now_ms)
+fn new_membership(info: MemberInfo, seed: u64, now: ComponentTime) -> Membership {
+    Membership::new(info, GossipSettings { forget_after: FORGET_DEAD_AFTER, ..GossipSettings::default() }, seed, now)
 }
 
 fn new_sealer(info: &MemberInfo) -> Sealer {

@@ -7,7 +7,10 @@
 
 use std::collections::BTreeMap;
 
-use rondache_protocol::bus::identity::{ClusterId, Identity, NodeId};
+use rondache_protocol::{
+    bus::identity::{ClusterId, Identity, NodeId},
+    time::UnixTime,
+};
 
 use rondache_cluster::proof::{FreshnessEvidence, SnapshotFile, Verdict, judge_freshness};
 use rondache_cluster::restart::{NodeRun, Offer, RestoreSources, SlotBits, SnapshotHeader};
@@ -105,7 +108,7 @@ impl World {
                 let members = runs.clone();
                 let header = SnapshotHeader {
                     cluster: CLUSTER,
-                    saved_ms: now,
+                    saved_at: UnixTime::from_ms(now),
                     is_of_stop: true,
                     members,
                     absent: Vec::new(),

@@ -7,6 +7,7 @@ use crate::{
         identity::WriteId,
     },
     resp::request::ArgRange,
+    time::UnixTime,
 };
 
 /// A larger record is sent in parts of at most this many bytes.
@@ -52,8 +53,8 @@ pub struct EffectHead<'a> {
     pub at: SlotPosition,
     /// The database.
     pub db: u8,
-    /// The owner's time when it executed the command (Unix time in ms).
-    pub now_ms: u64,
+    /// The owner's time when it executed the command.
+    pub now: UnixTime,
     /// The remote write that caused the effect.
     pub write: Option<WriteWithReply<'a>>,
 }
@@ -122,8 +123,8 @@ pub struct KeyRecord<'a> {
     pub epoch: u64,
     /// The database.
     pub db: u8,
-    /// When the key expires (Unix time in ms).
-    pub deadline_ms: Option<u64>,
+    /// When the key expires.
+    pub deadline: Option<UnixTime>,
     /// The low 24 bits are the key's access time or frequency, for eviction. The next bits are the value's state in the
     /// owner's shield. The two highest bits describe a collection's encoding.
     pub access: u32,
@@ -216,8 +217,8 @@ pub enum Record<'a> {
     },
     /// Sent on an idle stream, to show that the owner is alive.
     Heartbeat {
-        /// The owner's time (Unix time in ms).
-        now_ms: u64,
+        /// The owner's time.
+        now: UnixTime,
     },
     /// A part of a record that is too large for one frame.
     Part {
@@ -288,7 +289,7 @@ fn read_record(bytes: &[u8]) -> Result<Record<'_>, ReplicateError> {
         kind::DIGEST => {
             Record::Digest { slot: reader.slot()?, at: read_position(&mut reader)?, digest: reader.u128()? }
         }
-        kind::HEARTBEAT => Record::Heartbeat { now_ms: reader.u64()? },
+        kind::HEARTBEAT => Record::Heartbeat { now: UnixTime::from_ms(reader.u64()?) },
         kind::PART => {
             let is_last = reader.u8()? & IS_LAST != 0;
             Record::Part { is_last, bytes: std::mem::take(&mut reader.0) }
@@ -319,10 +320,10 @@ fn read_effect<'a>(reader: &mut Reader<'a>) -> Result<Effect<'a>, ReplicateError
     let slot = reader.slot()?;
     let db = reader.u8()?;
     let at = read_position(reader)?;
-    let now_ms = reader.u64()?;
+    let now = UnixTime::from_ms(reader.u64()?);
     let write = if flags & HAS_WRITE != 0 { Some(read_write_with_reply(reader)?) } else { None };
     let words = EffectWords::new(std::mem::take(&mut reader.0))?;
-    Ok(Effect { head: EffectHead { slot, at, db, now_ms, write }, words })
+    Ok(Effect { head: EffectHead { slot, at, db, now, write }, words })
 }
 
 fn read_key_record<'a>(reader: &mut Reader<'a>) -> Result<KeyRecord<'a>, ReplicateError> {
@@ -330,11 +331,11 @@ fn read_key_record<'a>(reader: &mut Reader<'a>) -> Result<KeyRecord<'a>, Replica
     let slot = reader.slot()?;
     let db = reader.u8()?;
     let epoch = reader.u64()?;
-    let deadline_ms = if flags & HAS_DEADLINE != 0 { Some(reader.u64()?) } else { None };
+    let deadline = if flags & HAS_DEADLINE != 0 { Some(UnixTime::from_ms(reader.u64()?)) } else { None };
     let access = reader.u32()?;
     let key = reader.length_prefixed_bytes()?;
     let payload = std::mem::take(&mut reader.0);
-    Ok(KeyRecord { slot, epoch, db, deadline_ms, access, key, payload })
+    Ok(KeyRecord { slot, epoch, db, deadline, access, key, payload })
 }
 
 fn read_slot_copy_start<'a>(reader: &mut Reader<'a>) -> Result<SlotCopyStart<'a>, ReplicateError> {
@@ -423,7 +424,7 @@ pub fn put_effect(buf: &mut Vec<u8>, head: &EffectHead<'_>, words: &[u8]) {
         fixed[3] = head.db;
         fixed[4..12].copy_from_slice(&head.at.epoch.to_le_bytes());
         fixed[12..20].copy_from_slice(&head.at.seq.to_le_bytes());
-        fixed[20..28].copy_from_slice(&head.now_ms.to_le_bytes());
+        fixed[20..28].copy_from_slice(&head.now.to_le_bytes());
         buf.extend_from_slice(&fixed);
 
         if let Some(write) = &head.write {
@@ -444,12 +445,12 @@ pub fn put_effect_words(buf: &mut Vec<u8>, head: &EffectHead<'_>, words: &[&[u8]
 /// Appends a key with its value.
 pub fn put_key_record(buf: &mut Vec<u8>, entry: &KeyRecord<'_>) {
     put_record(buf, kind::ENTRY, |buf| {
-        buf.push(if entry.deadline_ms.is_some() { HAS_DEADLINE } else { 0 });
+        buf.push(if entry.deadline.is_some() { HAS_DEADLINE } else { 0 });
         buf.extend_from_slice(&entry.slot.to_le_bytes());
         buf.push(entry.db);
         buf.extend_from_slice(&entry.epoch.to_le_bytes());
-        if let Some(deadline_ms) = entry.deadline_ms {
-            buf.extend_from_slice(&deadline_ms.to_le_bytes());
+        if let Some(deadline) = entry.deadline {
+            buf.extend_from_slice(&deadline.to_le_bytes());
         }
         buf.extend_from_slice(&entry.access.to_le_bytes());
         put_bytes(buf, entry.key);
@@ -521,8 +522,8 @@ pub fn put_digest(buf: &mut Vec<u8>, slot: u16, at: SlotPosition, digest: u128) 
 }
 
 /// Appends a heartbeat.
-pub fn put_heartbeat(buf: &mut Vec<u8>, now_ms: u64) {
-    put_record(buf, kind::HEARTBEAT, |buf| buf.extend_from_slice(&now_ms.to_le_bytes()));
+pub fn put_heartbeat(buf: &mut Vec<u8>, now: UnixTime) {
+    put_record(buf, kind::HEARTBEAT, |buf| buf.extend_from_slice(&now.to_le_bytes()));
 }
 
 /// Appends one piece of a split record. Joined, the pieces form the whole record, including its length and kind.

@@ -1,8 +1,11 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::bus::changes::{Change, Kind};
 use crate::bus::identity::WriteId;
+use crate::{
+    bus::changes::{Change, Kind},
+    time::UnixTime,
+};
 
 fn decode(bytes: &[u8]) -> Vec<Record<'_>> {
     Records::new(bytes).collect::<Result<_, _>>().unwrap()
@@ -18,22 +21,28 @@ fn words_of(effect: &Effect<'_>) -> Vec<Vec<u8>> {
 fn effect_is_decoded_unchanged() {
     let write = WriteWithReply { id: WriteId { origin: 7, number: 8 }, reply: Some(b":1\r\n") };
     for write in [None, Some(write), Some(WriteWithReply { reply: None, ..write })] {
-        let head = EffectHead { slot: 16383, at: SlotPosition { epoch: 3, seq: 4 }, db: 15, now_ms: 99, write };
+        let head = EffectHead {
+            slot: 16383,
+            at: SlotPosition { epoch: 3, seq: 4 },
+            db: 15,
+            now: UnixTime::from_ms(99),
+            write,
+        };
         let mut buf = Vec::new();
         put_effect_words(&mut buf, &head, &[b"SET", b"", b"value"]);
-        put_heartbeat(&mut buf, 5);
+        put_heartbeat(&mut buf, UnixTime::from_ms(5));
         let records = decode(&buf);
         let Record::Effect(effect) = &records[0] else { panic!("{records:?}") };
         assert_eq!(effect.head, head);
         assert_eq!(words_of(effect), [&b"SET"[..], b"", b"value"]);
-        assert_eq!(records[1], Record::Heartbeat { now_ms: 5 });
+        assert_eq!(records[1], Record::Heartbeat { now: UnixTime::from_ms(5) });
     }
 }
 
 #[test]
 fn entry_is_decoded_unchanged() {
-    for deadline_ms in [None, Some(12)] {
-        let entry = KeyRecord { slot: 1, epoch: 2, db: 3, deadline_ms, access: 77, key: b"key", payload: b"payload" };
+    for deadline in [None, Some(UnixTime::from_ms(12))] {
+        let entry = KeyRecord { slot: 1, epoch: 2, db: 3, deadline, access: 77, key: b"key", payload: b"payload" };
         let mut buf = Vec::new();
         put_key_record(&mut buf, &entry);
         assert_eq!(decode(&buf), [Record::Entry(entry)]);
@@ -118,7 +127,7 @@ proptest! {
 
     #[test]
     fn damaged_record_never_causes_a_panic(cut in 0_usize..90, at in 0_usize..90, byte: u8) {
-        let head = EffectHead { slot: 1, at: SlotPosition::default(), db: 0, now_ms: 0, write: None };
+        let head = EffectHead { slot: 1, at: SlotPosition::default(), db: 0, now: UnixTime::ZERO, write: None };
         let mut buf = Vec::new();
         put_effect_words(&mut buf, &head, &[b"SET", b"key", b"a value"]);
         if let Some(place) = buf.get_mut(at) {

@@ -7,6 +7,8 @@ use std::{
     net::{IpAddr, Ipv6Addr},
 };
 
+use rondache_protocol::time::BootTime;
+
 /// How many failed logins of an address get their error at once. Later errors are delayed, to slow down guessing. The
 /// allowance is for people who mistype a password, and for clients that start with an old one.
 const UNDELAYED_FAILURES: u32 = 10;
@@ -23,26 +25,25 @@ const ADDRESSES_MAX: usize = 4096;
 #[derive(Debug, Default)]
 pub struct FailedLogins {
     /// The number of failures, and when the last one happened.
-    by_address: HashMap<IpAddr, (u32, u64)>,
+    by_address: HashMap<IpAddr, (u32, BootTime)>,
 }
 
 impl FailedLogins {
-    /// Records a failure. Returns how long to wait before the client gets the error, in ms. `now_ms` may come from any
-    /// monotonic clock.
-    pub fn record_and_get_delay_ms(&mut self, address: IpAddr, now_ms: u64) -> u64 {
+    /// Records a failure. Returns how long to wait before the client gets the error, in ms.
+    pub fn record_and_get_delay_ms(&mut self, address: IpAddr, now: BootTime) -> u64 {
         let address = network_of(address);
-        let is_recent = |at_ms: u64| now_ms.saturating_sub(at_ms) < FORGOTTEN_AFTER_MS;
+        let is_recent = |time: BootTime| now.ms_since(time) < FORGOTTEN_AFTER_MS;
         if self.by_address.len() >= ADDRESSES_MAX && !self.by_address.contains_key(&address) {
-            self.by_address.retain(|_, (_, at_ms)| is_recent(*at_ms));
+            self.by_address.retain(|_, (_, time)| is_recent(*time));
             if self.by_address.len() >= ADDRESSES_MAX {
                 // No room to track this address. Apply the longest delay, assuming one attacker with many addresses.
                 return DELAY_MAX_MS;
             }
         }
 
-        let (count, at_ms) = self.by_address.entry(address).or_default();
-        *count = if is_recent(*at_ms) { count.saturating_add(1) } else { 1 };
-        *at_ms = now_ms;
+        let (count, time) = self.by_address.entry(address).or_default();
+        *count = if is_recent(*time) { count.saturating_add(1) } else { 1 };
+        *time = now;
 
         match count.checked_sub(UNDELAYED_FAILURES + 1) {
             None => 0,
@@ -70,27 +71,29 @@ mod tests {
     #[test]
     fn delay_grows_with_the_failures_of_an_address() {
         let mut failed = FailedLogins::default();
-        let delays: Vec<u64> = (0..22).map(|_| failed.record_and_get_delay_ms(address(1), 5)).collect();
+        let delays: Vec<u64> =
+            (0..22).map(|_| failed.record_and_get_delay_ms(address(1), BootTime::from_ms(5))).collect();
         assert_eq!(delays[..12], [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 10, 20]);
         assert_eq!(delays[17..], [1280, 2000, 2000, 2000, 2000]);
-        assert_eq!(failed.record_and_get_delay_ms(address(2), 5), 0);
-        assert_eq!(failed.record_and_get_delay_ms(address(1), 5 + FORGOTTEN_AFTER_MS), 0);
+        assert_eq!(failed.record_and_get_delay_ms(address(2), BootTime::from_ms(5)), 0);
+        assert_eq!(failed.record_and_get_delay_ms(address(1), BootTime::from_ms(5 + FORGOTTEN_AFTER_MS)), 0);
     }
 
     #[test]
     fn addresses_of_one_ipv6_network_count_together() {
         let mut failed = FailedLogins::default();
-        let delays =
-            (0..20_u128).map(|host| failed.record_and_get_delay_ms(Ipv6Addr::from_bits(1 << 100 | host).into(), 0));
+        let delays = (0..20_u128)
+            .map(|host| failed.record_and_get_delay_ms(Ipv6Addr::from_bits(1 << 100 | host).into(), BootTime::ZERO));
         assert_eq!(delays.max(), Some(2000));
     }
 
     #[test]
     fn number_of_addresses_is_limited() {
         let mut failed = FailedLogins::default();
-        (0..ADDRESSES_MAX as u32).for_each(|last| assert_eq!(failed.record_and_get_delay_ms(address(last), 0), 0));
-        assert_eq!(failed.record_and_get_delay_ms(address(u32::MAX), 0), DELAY_MAX_MS);
-        assert_eq!(failed.record_and_get_delay_ms(address(u32::MAX), FORGOTTEN_AFTER_MS), 0);
+        (0..ADDRESSES_MAX as u32)
+            .for_each(|last| assert_eq!(failed.record_and_get_delay_ms(address(last), BootTime::ZERO), 0));
+        assert_eq!(failed.record_and_get_delay_ms(address(u32::MAX), BootTime::ZERO), DELAY_MAX_MS);
+        assert_eq!(failed.record_and_get_delay_ms(address(u32::MAX), BootTime::from_ms(FORGOTTEN_AFTER_MS)), 0);
         assert_eq!(failed.by_address.len(), 1);
     }
 }

@@ -6,6 +6,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use rondache_protocol::time::UnixTime;
 
 use crate::call::Denial;
 
@@ -119,10 +120,10 @@ pub struct LogEntry {
     pub event: Event,
     /// The client of the last event, as in CLIENT LIST.
     pub client: String,
-    /// When the first event happened (Unix time in ms).
-    pub created_ms: u64,
+    /// When the first event happened.
+    pub created_at: UnixTime,
     /// When the last event happened.
-    pub updated_ms: u64,
+    pub updated_at: UnixTime,
 }
 
 /// The log that ACL LOG shows. Bound: `acllog-max-len`. The oldest entry is removed first.
@@ -142,20 +143,20 @@ struct Inner {
 
 impl AclLog {
     /// Adds an event, and removes the oldest entries beyond `len_max`.
-    pub fn push(&self, event: Event, client: impl FnOnce() -> String, now_ms: u64, len_max: usize) {
+    pub fn push(&self, event: Event, client: impl FnOnce() -> String, now: UnixTime, len_max: usize) {
         self.counts[event.reason as usize].fetch_add(1, Relaxed);
 
         let mut inner = self.inner.lock();
         if len_max > 0 {
             let is_same =
-                |entry: &LogEntry| entry.event == event && now_ms.abs_diff(entry.updated_ms) <= GROUPING_WINDOW_MS;
+                |entry: &LogEntry| entry.event == event && now.abs_diff(entry.updated_at) <= GROUPING_WINDOW_MS;
             let known = inner.entries.iter().take(GROUPING_LOOKBACK_ENTRIES).position(is_same);
             let entry = match known.and_then(|at| inner.entries.remove(at)) {
-                Some(known) => LogEntry { count: known.count + 1, client: client(), updated_ms: now_ms, ..known },
+                Some(known) => LogEntry { count: known.count + 1, client: client(), updated_at: now, ..known },
                 None => {
                     let id = inner.next_id;
                     inner.next_id += 1;
-                    LogEntry { id, count: 1, event, client: client(), created_ms: now_ms, updated_ms: now_ms }
+                    LogEntry { id, count: 1, event, client: client(), created_at: now, updated_at: now }
                 }
             };
             inner.entries.push_front(entry);
@@ -189,31 +190,31 @@ impl AclLog {
 mod tests {
     use super::*;
 
-    fn push(log: &AclLog, object: &str, now_ms: u64, len_max: usize) {
+    fn push(log: &AclLog, object: &str, now: UnixTime, len_max: usize) {
         let event =
             Event { reason: Reason::Key, context: Context::TopLevel, object: object.to_owned(), user: "u".to_owned() };
-        log.push(event, || format!("client at {now_ms}"), now_ms, len_max);
+        log.push(event, || format!("client at {now}"), now, len_max);
     }
 
     #[test]
     fn equal_events_within_a_minute_share_an_entry() {
         let log = AclLog::default();
-        for (object, now_ms) in [("a", 0), ("b", 1), ("a", 60_000), ("a", 120_001)] {
-            push(&log, object, now_ms, 10);
+        for (object, ms) in [("a", 0), ("b", 1), ("a", 60_000), ("a", 120_001)] {
+            push(&log, object, UnixTime::from_ms(ms), 10);
         }
         let entries = log.newest(10);
         let shown: Vec<_> = entries.iter().map(|entry| (entry.id, entry.event.object.as_str(), entry.count)).collect();
         assert_eq!(shown, [(2, "a", 1), (0, "a", 2), (1, "b", 1)]);
-        assert_eq!((entries[1].created_ms, entries[1].client.as_str()), (0, "client at 60000"));
+        assert_eq!((entries[1].created_at, entries[1].client.as_str()), (UnixTime::ZERO, "client at 60000"));
         assert_eq!(log.counts().map(|(_, count)| count).collect::<Vec<_>>(), [0, 0, 4, 0, 0, 0]);
     }
 
     #[test]
     fn oldest_entries_are_removed() {
         let log = AclLog::default();
-        (0..10).for_each(|number| push(&log, &number.to_string(), 0, 3));
+        (0..10).for_each(|number| push(&log, &number.to_string(), UnixTime::ZERO, 3));
         assert_eq!(log.newest(10).iter().map(|entry| entry.id).collect::<Vec<_>>(), [9, 8, 7]);
-        push(&log, "x", 0, 0);
+        push(&log, "x", UnixTime::ZERO, 0);
         assert!(log.newest(10).is_empty());
     }
 }

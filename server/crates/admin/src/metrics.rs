@@ -79,10 +79,10 @@ fn write_process_metrics(out: &mut MetricsWriter<'_>, node: &Node) -> fmt::Resul
     out.gauge(
         "last_loss_timestamp_seconds",
         "Unix time of the latest loss. 0: there was none.",
-        losses.last_ms / 1000,
+        losses.last_at.as_secs(),
     )?;
 
-    let uptime_ms = clock::unix_ms().saturating_sub(node.started_ms);
+    let uptime_ms = clock::unix_time().ms_since(node.started_at);
     out.gauge("uptime_seconds", "Time since the node started.", uptime_ms as f64 / 1000.0)?;
     out.counter("cpu_seconds", "CPU time.", os::user_and_system_cpu_time().iter().sum::<Duration>().as_secs_f64())?;
     out.counters(
@@ -185,8 +185,8 @@ fn write_shield_metrics(out: &mut MetricsWriter<'_>, node: &Node) -> fmt::Result
     ];
 
     let settings = node.settings.load();
-    let now_ms = clock::unix_ms();
-    let report = |rule: &Rule| (show_prefix(&rule.prefix), rule.report(now_ms));
+    let now = clock::unix_time();
+    let report = |rule: &Rule| (show_prefix(&rule.prefix), rule.report(now));
     let reports: Vec<(String, Report)> = settings.shield.iter().map(report).collect();
 
     for (name, help, of) in counters {

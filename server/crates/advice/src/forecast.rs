@@ -12,6 +12,7 @@
 use std::{collections::BTreeMap, ops::RangeInclusive};
 
 use rondache_common::sample::{Expirations, ExpiringKey};
+use rondache_protocol::time::UnixTime;
 use serde::{Deserialize, Serialize};
 
 use crate::{Recommendation, ReportContext, remedies};
@@ -40,7 +41,8 @@ pub struct Forecast {
 /// A point of the chart. Its rates are averages, but at least those of an avalanche in it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Step {
-    at_ms: u64,
+    #[serde(rename = "at_ms")]
+    time: UnixTime,
     keys_per_s: f64,
     loads_per_s: f64,
 }
@@ -51,9 +53,11 @@ pub struct Avalanche {
     /// The family's prefix. It is empty for keys of several families, or of one that the user may not see.
     pub(crate) prefix: String,
     pub(crate) keys: u64,
-    /// When the first and the last of these keys expire (Unix time).
-    pub(crate) from_ms: u64,
-    pub(crate) until_ms: u64,
+    /// When the first and the last of these keys expire.
+    #[serde(rename = "from_ms")]
+    pub(crate) from: UnixTime,
+    #[serde(rename = "until_ms")]
+    pub(crate) until: UnixTime,
     /// The peak of the loads.
     pub(crate) loads_per_s: u64,
     /// The family's loads without the avalanche.
@@ -86,7 +90,7 @@ pub(crate) struct Cause {
 struct Sample {
     key: ExpiringKey,
     weight: f64,
-    load_ms: Option<u64>,
+    load_at: Option<UnixTime>,
 }
 
 /// The samples of some families, in the order of their deadlines.
@@ -103,33 +107,33 @@ impl Timeline {
             // its deadline, as when keys are read in the order in which they were written.
             let mut idle_ms = part.keys.iter().filter_map(|key| key.idle_ms).cycle().skip(1);
             samples.extend(part.keys.iter().map(|&key| {
-                let load_ms = key.idle_ms.and_then(|_| idle_ms.next()).map(|ms| key.due_ms + u64::from(ms));
-                Sample { key, weight: part.weight.into(), load_ms }
+                let load_at = key.idle_ms.and_then(|_| idle_ms.next()).map(|ms| key.due_at + u64::from(ms));
+                Sample { key, weight: part.weight.into(), load_at }
             }));
         }
-        samples.sort_by_key(|sample| sample.key.due_ms);
+        samples.sort_by_key(|sample| sample.key.due_at);
         Self { samples, writes_per_s: parts.iter().map(|part| f64::from(part.writes_per_s)).sum() }
     }
 
     /// The time in which the most keys that are read expire beyond `rate_per_s`, by Kadane's search for the maximum
     /// subarray.
-    fn densest_span_ms(&self, rate_per_s: f64) -> Option<RangeInclusive<u64>> {
+    fn densest_span(&self, rate_per_s: f64) -> Option<RangeInclusive<UnixTime>> {
         let mut best = None;
         let mut best_surplus = SURPLUS_SAMPLES_MIN;
         let mut surplus = 0.0;
-        let mut from_ms = 0;
-        let mut last_ms = 0;
+        let mut from = UnixTime::ZERO;
+        let mut last = UnixTime::ZERO;
 
-        for Sample { key, weight, .. } in self.samples.iter().filter(|sample| sample.load_ms.is_some()) {
-            surplus -= rate_per_s / weight * (key.due_ms - last_ms) as f64 / 1000.0;
+        for Sample { key, weight, .. } in self.samples.iter().filter(|sample| sample.load_at.is_some()) {
+            surplus -= rate_per_s / weight * (key.due_at - last) as f64 / 1000.0;
             if surplus <= 0.0 {
                 surplus = 0.0;
-                from_ms = key.due_ms;
+                from = key.due_at;
             }
             surplus += 1.0;
-            last_ms = key.due_ms;
+            last = key.due_at;
             if surplus >= best_surplus {
-                best = Some(from_ms..=last_ms);
+                best = Some(from..=last);
                 best_surplus = surplus;
             }
         }
@@ -140,17 +144,16 @@ impl Timeline {
     fn largest_avalanche(&self, loads_per_s_min: f64) -> Option<Avalanche> {
         let usual_per_s = steady_loads_per_s(&self.samples).max(self.writes_per_s);
         let rate_min = loads_per_s_min.max(USUAL_RATE_FACTOR * usual_per_s);
-        let span_ms = self.densest_span_ms(rate_min)?;
+        let span = self.densest_span(rate_min)?;
 
-        let (mut inside, outside): (Vec<_>, Vec<_>) =
-            self.samples.iter().partition(|it| span_ms.contains(&it.key.due_ms));
+        let (mut inside, outside): (Vec<_>, Vec<_>) = self.samples.iter().partition(|it| span.contains(&it.key.due_at));
         let loads_per_s = peak_loads_per_s(&inside);
         inside.sort_by_key(|sample| sample.key.ttl_ms);
 
         (loads_per_s >= rate_min).then(|| Avalanche {
             keys: inside.iter().map(|sample| sample.weight).sum::<f64>() as u64,
-            from_ms: *span_ms.start(),
-            until_ms: *span_ms.end(),
+            from: *span.start(),
+            until: *span.end(),
             loads_per_s: loads_per_s as u64,
             other_loads_per_s: steady_loads_per_s(&outside).max(self.writes_per_s),
             ttl_ms: inside[inside.len() / 2].key.ttl_ms.into(),
@@ -161,8 +164,8 @@ impl Timeline {
 
     /// The samples that expire in an avalanche.
     fn samples_in(&self, avalanche: &Avalanche) -> &[Sample] {
-        let first = self.samples.partition_point(|it| it.key.due_ms < avalanche.from_ms);
-        let end = self.samples.partition_point(|it| it.key.due_ms <= avalanche.until_ms);
+        let first = self.samples.partition_point(|it| it.key.due_at < avalanche.from);
+        let end = self.samples.partition_point(|it| it.key.due_at <= avalanche.until);
         &self.samples[first..end]
     }
 
@@ -171,9 +174,9 @@ impl Timeline {
         let inside = self.samples_in(avalanche);
         let loads = expected_loads(inside);
 
-        let span_s = (avalanche.until_ms - avalanche.from_ms).max(1000) as f64 / 1000.0;
+        let span_s = (avalanche.until - avalanche.from).max(1000) as f64 / 1000.0;
         let is_unusual = loads >= USUAL_RATE_FACTOR * steady_loads_per_s(&self.samples) * span_s;
-        let has_enough_samples = inside.iter().filter(|it| it.load_ms.is_some()).count() >= FAMILY_SAMPLES_MIN;
+        let has_enough_samples = inside.iter().filter(|it| it.load_at.is_some()).count() >= FAMILY_SAMPLES_MIN;
         if !is_unusual || !has_enough_samples {
             return None;
         }
@@ -188,44 +191,43 @@ impl Timeline {
         })
     }
 
-    fn chart(&self, avalanches: &[Avalanche], now_ms: u64) -> Vec<Step> {
-        let last_ms = avalanches.iter().map(|avalanche| avalanche.until_ms).max();
-        let Some(last_ms) = last_ms.or(self.samples.last().map(|sample| sample.key.due_ms)) else { return Vec::new() };
+    fn chart(&self, avalanches: &[Avalanche], now: UnixTime) -> Vec<Step> {
+        let last = avalanches.iter().map(|avalanche| avalanche.until).max();
+        let Some(last) = last.or(self.samples.last().map(|sample| sample.key.due_at)) else { return Vec::new() };
 
         // Leave room for the loads that follow the last expiration.
-        let step_s = (last_ms.saturating_sub(now_ms) * 5 / 4).div_ceil(CHART_STEPS * 1000).max(1);
-        let first = now_ms / 1000 / step_s;
+        let step_s = (last.ms_since(now) * 5 / 4).div_ceil(CHART_STEPS * 1000).max(1);
+        let first = now.as_secs() / step_s;
         let mut steps = Vec::from_iter(
-            (first..=first + CHART_STEPS).map(|at| Step { at_ms: at * step_s * 1000, ..Step::default() }),
+            (first..=first + CHART_STEPS)
+                .map(|at| Step { time: UnixTime::from_ms(at * step_s * 1000), ..Step::default() }),
         );
 
-        let mut change = |at_ms: u64, change: &dyn Fn(&mut Step)| {
-            steps.get_mut((at_ms / 1000 / step_s).saturating_sub(first) as usize).map(change);
+        let mut change = |time: UnixTime, change: &dyn Fn(&mut Step)| {
+            steps.get_mut((time.as_secs() / step_s).saturating_sub(first) as usize).map(change);
         };
-        for Sample { key, weight, load_ms } in &self.samples {
-            change(key.due_ms, &|step| step.keys_per_s += weight / step_s as f64);
-            load_ms.iter().for_each(|ms| change(*ms, &|step| step.loads_per_s += weight / step_s as f64));
+        for Sample { key, weight, load_at } in &self.samples {
+            change(key.due_at, &|step| step.keys_per_s += weight / step_s as f64);
+            load_at.iter().for_each(|time| change(*time, &|step| step.loads_per_s += weight / step_s as f64));
         }
 
-        for Avalanche { keys, from_ms, until_ms, .. } in avalanches {
-            let keys_per_s = (keys * 1000 / (until_ms - from_ms).max(1000)) as f64;
-            change(*from_ms, &|step| step.keys_per_s = step.keys_per_s.max(keys_per_s));
-            change(*until_ms, &|step| {
-                step.loads_per_s = step.loads_per_s.max(loads_per_s_at(avalanches, *until_ms) as f64)
-            });
+        for Avalanche { keys, from, until, .. } in avalanches {
+            let keys_per_s = (keys * 1000 / (*until - *from).max(1000)) as f64;
+            change(*from, &|step| step.keys_per_s = step.keys_per_s.max(keys_per_s));
+            change(*until, &|step| step.loads_per_s = step.loads_per_s.max(loads_per_s_at(avalanches, *until) as f64));
         }
 
         steps
     }
 }
 
-/// The sum of the peaks of the avalanches that are under way within a second of `at_ms`.
-fn loads_per_s_at(avalanches: &[Avalanche], at_ms: u64) -> u64 {
-    avalanches.iter().filter(|it| (it.from_ms..it.until_ms + 1000).contains(&at_ms)).map(|it| it.loads_per_s).sum()
+/// The sum of the peaks of the avalanches that are under way within a second of `time`.
+fn loads_per_s_at(avalanches: &[Avalanche], time: UnixTime) -> u64 {
+    avalanches.iter().filter(|it| (it.from..it.until + 1000).contains(&time)).map(|it| it.loads_per_s).sum()
 }
 
 fn expected_loads(samples: &[Sample]) -> f64 {
-    samples.iter().filter(|it| it.load_ms.is_some()).map(|it| it.weight).sum()
+    samples.iter().filter(|it| it.load_at.is_some()).map(|it| it.weight).sum()
 }
 
 /// The loads that these keys would cause if their deadlines were spread evenly.
@@ -235,16 +237,16 @@ fn steady_loads_per_s(samples: &[Sample]) -> f64 {
 }
 
 fn peak_loads_per_s(samples: &[Sample]) -> f64 {
-    let loads = || samples.iter().filter_map(|sample| Some((sample.load_ms?, sample.weight)));
-    let mut times_ms = Vec::from_iter(loads().map(|(at_ms, _)| at_ms));
-    times_ms.sort_unstable();
-    let weight = loads().map(|(_, weight)| weight).sum::<f64>() / times_ms.len() as f64;
-    let len_min = PEAK_SAMPLES.min(times_ms.len().div_ceil(2));
-    let rate_from = |(first, from_ms): (usize, &u64)| {
-        let len = times_ms[first..].partition_point(|ms| *ms < from_ms + 1000).max(len_min);
-        Some(len as f64 * weight * 1000.0 / (times_ms.get(first + len - 1)? - from_ms).max(1000) as f64)
+    let loads = || samples.iter().filter_map(|sample| Some((sample.load_at?, sample.weight)));
+    let mut times = Vec::from_iter(loads().map(|(time, _)| time));
+    times.sort_unstable();
+    let weight = loads().map(|(_, weight)| weight).sum::<f64>() / times.len() as f64;
+    let len_min = PEAK_SAMPLES.min(times.len().div_ceil(2));
+    let rate_from = |(first, &from): (usize, &UnixTime)| {
+        let len = times[first..].partition_point(|time| *time < from + 1000).max(len_min);
+        Some(len as f64 * weight * 1000.0 / (*times.get(first + len - 1)? - from).max(1000) as f64)
     };
-    times_ms.iter().enumerate().filter_map(rate_from).fold(0.0, f64::max)
+    times.iter().enumerate().filter_map(rate_from).fold(0.0, f64::max)
 }
 
 /// The largest avalanche that some families make together. `parts` must be sorted by prefix.
@@ -289,7 +291,7 @@ impl Forecast {
     /// Makes the forecast from the expirations of all members.
     pub fn new<'a>(parts: impl Iterator<Item = &'a Expirations>, context: &ReportContext<'_>) -> Self {
         let (all, mut avalanches) = find_avalanches(parts, LOADS_PER_S_MIN);
-        let steps = all.chart(&avalanches, context.now_ms);
+        let steps = all.chart(&avalanches, context.now);
 
         let may_see = |prefix: &str| (context.may_see)(&format!("{prefix}*"));
         for avalanche in &mut avalanches {
@@ -305,6 +307,6 @@ impl Forecast {
     /// The peak of the loads a second in the coming avalanches of one among `nodes` nodes, or 0 if there is none.
     pub fn peak_of_one_node(parts: &[Expirations], nodes: usize) -> u64 {
         let (_, all) = find_avalanches(parts.iter(), LOADS_PER_S_MIN / nodes as f64);
-        all.iter().map(|avalanche| loads_per_s_at(&all, avalanche.until_ms)).max().unwrap_or(0)
+        all.iter().map(|avalanche| loads_per_s_at(&all, avalanche.until)).max().unwrap_or(0)
     }
 }

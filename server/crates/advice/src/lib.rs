@@ -22,6 +22,7 @@ use rondache_common::{
     sample::{self, SHRINK_SIMULATION_BYTES_MIN, SIMULATED_SIZES, SimulatedMisses},
     shield::rules::{Options, Rules},
 };
+use rondache_protocol::time::UnixTime;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
@@ -316,7 +317,7 @@ pub struct ReportContext<'a> {
     /// such keys among a family's other keys.
     pub sensitive_prefixes: Vec<&'a str>,
     /// The Unix time.
-    pub now_ms: u64,
+    pub now: UnixTime,
     /// The flags of one more node.
     pub join_flags: Vec<String>,
     /// Further instructions for the joining node. Each sentence starts with a space.

@@ -4,6 +4,7 @@
 //! every long value, such as a session.
 
 use rondache_common::shield::rules::{AUTO_LEASE_MS_MIN, Options};
+use rondache_protocol::time::UnixTime;
 
 use crate::{
     AdvisedCommand, Recommendation, ReportContext, Severity,
@@ -33,8 +34,8 @@ fn about(number: f64, round: fn(f64) -> f64) -> String {
     format_count(round(number / unit as f64) as u64 * unit)
 }
 
-fn time_of_day(unix_ms: u64) -> String {
-    format!("{:02}:{:02}:{:02}", unix_ms / 3_600_000 % 24, unix_ms / 60_000 % 60, unix_ms / 1000 % 60)
+fn time_of_day(time: UnixTime) -> String {
+    format!("{:02}:{:02}:{:02}", time.as_mins() / 60 % 24, time.as_mins() % 60, time.as_secs() % 60)
 }
 
 fn duration(seconds: u64) -> String {
@@ -85,17 +86,17 @@ fn promised_peak(avalanche: &Avalanche, loads_per_s: f64) -> Option<f64> {
 }
 
 fn warning(avalanche: &Avalanche, context: &ReportContext<'_>) -> Recommendation {
-    let Avalanche { prefix, causes, keys, from_ms, until_ms, loads_per_s, .. } = avalanche;
+    let Avalanche { prefix, causes, keys, from, until, loads_per_s, .. } = avalanche;
     let is_early = avalanche.can_load_early && protecting_options(prefix, context).is_some();
-    let left = duration(from_ms.saturating_sub(context.now_ms) / 1000);
+    let left = duration(from.ms_since(context.now) / 1000);
 
     let text = format!(
         "An avalanche is coming. About {} keys{} {} between {} and {} UTC, in {left}. Expect {} loads a second.",
         about(*keys as f64, f64::round),
         if causes.is_empty() { String::new() } else { format!(" of {}", names(causes)) },
         if is_early { "become due" } else { "expire" },
-        time_of_day(*from_ms),
-        time_of_day(until_ms + 1000),
+        time_of_day(*from),
+        time_of_day(*until + 1000),
         about(*loads_per_s as f64, f64::round),
     );
     recommendation(Severity::Warn, text, None)
@@ -172,7 +173,7 @@ fn softening(avalanche: &Avalanche, jitter_percent: u8, context: &ReportContext<
     let options = rule.unwrap_or_default();
     let keys = avalanche.keys as f64;
     let lease_s = f64::from(options.lease_ms.unwrap_or(AUTO_LEASE_MS_MIN)) / 1000.0;
-    let left_s = avalanche.from_ms.saturating_sub(context.now_ms) as f64 / 1000.0;
+    let left_s = avalanche.from.ms_since(context.now) as f64 / 1000.0;
     let early_s = (keys / wanted_loads_per_s(avalanche) + lease_s).ceil().min((EARLY_SHARE_MAX * left_s).floor());
     let early_ms = early_s as u32 * 1000;
     let is_new = options.loads_max == 0 || early_ms > options.early_ms;
@@ -188,7 +189,7 @@ fn softening(avalanche: &Avalanche, jitter_percent: u8, context: &ReportContext<
     let text = format!(
         "To soften this one, send this before {}, if all these keys are cached values. One reader of each key then gets \
          nil in its last {early_s} s, and loads it: fewer than {} a second, if a load takes at most {:.0} ms.",
-        time_of_day(avalanche.from_ms - u64::from(early_ms)),
+        time_of_day(avalanche.from - u64::from(early_ms)),
         about(peak, f64::ceil),
         f64::from(loads_max) * 1000.0 / peak / BURST_FACTOR,
     );

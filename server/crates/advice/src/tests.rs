@@ -28,7 +28,7 @@ fn advice_for(shape: ClusterShape, member: NodeObservation, families: &[sample::
         sensitive_prefixes: Vec::new(),
         ttl_jitter_percent: 10,
         exempt_prefixes: Vec::new(),
-        now_ms: 0,
+        now: UnixTime::ZERO,
         join_flags: vec!["--join".into(), "a:1".into()],
         join_hint: "",
     };

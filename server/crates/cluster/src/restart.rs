@@ -20,6 +20,7 @@ use rondache_protocol::{
         replicate::SlotPosition,
     },
     slot::SLOTS,
+    time::UnixTime,
 };
 use serde::{Deserialize, Serialize};
 
@@ -68,8 +69,9 @@ impl NodeRun {
 pub struct SnapshotHeader {
     /// The cluster whose keys the file has.
     pub cluster: ClusterId,
-    /// When the snapshot was saved (Unix time in ms).
-    pub saved_ms: u64,
+    /// When the snapshot was saved.
+    #[serde(rename = "saved_ms")]
+    pub saved_at: UnixTime,
     /// Whether the snapshot was saved after all members had stopped serving. If not, its keys may have changed since.
     pub is_of_stop: bool,
     /// The members when the snapshot was saved, including this node.
@@ -92,7 +94,12 @@ impl SnapshotHeader {
             let has_gone_on = |run| self.absent.contains(&run) && self.has_ended_apart(offer, offers, awaits_offers);
             offer.served.is_some_and(|run| match self.members.iter().find(|member| member.dir_id == run.dir_id) {
                 Some(member) => run.generation > member.generation,
-                None => offer.was_cut_off || has_gone_on(run) || has_run_again(run) || run.generation > self.saved_ms,
+                None => {
+                    offer.was_cut_off
+                        || has_gone_on(run)
+                        || has_run_again(run)
+                        || UnixTime::from_ms(run.generation) > self.saved_at
+                }
             })
         })
     }
@@ -233,7 +240,7 @@ impl<'a> RestoreSources<'a> {
     /// oldest node.
     pub fn claimant(&self, slot: u16) -> Option<(Identity, bool)> {
         let holders = self.usable.iter().filter(|(_, header)| header.held.contains(slot));
-        let best = holders.max_by_key(|(_, header)| (header.is_of_stop, header.owned.contains(slot), header.saved_ms));
+        let best = holders.max_by_key(|(_, header)| (header.is_of_stop, header.owned.contains(slot), header.saved_at));
         best.map(|(node, _)| (*node, true)).or_else(|| self.offers.keys().next().map(|node| (*node, false)))
     }
 }
@@ -261,7 +268,7 @@ mod tests {
     fn offer_after_planned_stop(number: u64) -> (Identity, Offer) {
         let header = SnapshotHeader {
             cluster: ClusterId(1),
-            saved_ms: 500,
+            saved_at: UnixTime::from_ms(500),
             is_of_stop: true,
             members: (0..3).map(|dir_id| run(dir_id, 10)).collect(),
             absent: Vec::new(),

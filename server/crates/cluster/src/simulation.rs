@@ -8,7 +8,10 @@ use std::{
     sync::LazyLock,
 };
 
-use rondache_protocol::bus::identity::{Identity, NodeId};
+use rondache_protocol::{
+    bus::identity::{Identity, NodeId},
+    time::ComponentTime,
+};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
@@ -127,7 +130,7 @@ pub struct Network {
     pub loss: u8,
     /// The percentage of datagrams that arrive late or twice.
     pub disorder: u8,
-    last_ms: BTreeMap<(TrafficKind, usize, usize), u64>,
+    last_arrival: BTreeMap<(TrafficKind, usize, usize), ComponentTime>,
 }
 
 /// The largest additional delay of a late datagram.
@@ -135,40 +138,40 @@ const LATE_DATAGRAM_DELAY_MS_MAX: u64 = 300;
 
 impl Network {
     /// Returns when a message that is sent now will arrive. `None`: it is lost.
-    pub fn arrival_ms(
+    pub fn arrival(
         &mut self,
         random: &mut fastrand::Rng,
         kind: TrafficKind,
         (from, to): (usize, usize),
-        now_ms: u64,
-    ) -> Option<u64> {
+        now: ComponentTime,
+    ) -> Option<ComponentTime> {
         let is_lost = kind == TrafficKind::Control && random.u8(..100) < self.loss;
         if self.cut.contains(&(from, to)) || is_lost {
             return None;
         }
 
-        let at_ms = now_ms + self.delay_ms(random, (from, to));
-        let last_ms = self.last_ms.entry((kind, from, to)).or_default();
-        *last_ms = at_ms.max(*last_ms);
-        Some(*last_ms)
+        let time = now + self.delay_ms(random, (from, to));
+        let last_arrival = self.last_arrival.entry((kind, from, to)).or_default();
+        *last_arrival = time.max(*last_arrival);
+        Some(*last_arrival)
     }
 
     /// Returns when a datagram that is sent now will arrive: never, once or twice, and in any order with others.
-    pub fn datagram_arrivals_ms(
+    pub fn datagram_arrivals(
         &self,
         random: &mut fastrand::Rng,
         (from, to): (usize, usize),
-        now_ms: u64,
-    ) -> Vec<u64> {
+        now: ComponentTime,
+    ) -> Vec<ComponentTime> {
         let is_lost = random.u8(..100) < self.loss;
         if self.cut.contains(&(from, to)) || is_lost {
             return Vec::new();
         }
 
-        let mut arrivals = vec![now_ms + self.delay_ms(random, (from, to))];
+        let mut arrivals = vec![now + self.delay_ms(random, (from, to))];
         if random.u8(..100) < self.disorder {
-            let late_ms = arrivals[0] + random.u64(1..LATE_DATAGRAM_DELAY_MS_MAX);
-            if random.bool() { arrivals[0] = late_ms } else { arrivals.push(late_ms) }
+            let late = arrivals[0] + random.u64(1..LATE_DATAGRAM_DELAY_MS_MAX);
+            if random.bool() { arrivals[0] = late } else { arrivals.push(late) }
         }
         arrivals
     }

@@ -1,6 +1,7 @@
 //! The options that the settings pass to the store.
 
 use bitflags::bitflags;
+use rondache_protocol::time::BootTime;
 
 use crate::DATABASES;
 
@@ -60,8 +61,8 @@ pub enum AccessPolicy {
 /// How long writes are remembered.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Retention {
-    /// The present time in ms, from a monotonic clock.
-    pub now_boot_ms: u64,
+    /// The present time.
+    pub now: BootTime,
     /// How long a write is remembered, in ms.
     pub kept_ms: u64,
 }

@@ -1,5 +1,6 @@
 //! What the sample of a node's keys has measured.
 
+use rondache_protocol::time::UnixTime;
 use serde::{Deserialize, Serialize};
 
 /// The number of miniatures, which are the simulated cache sizes.
@@ -90,8 +91,9 @@ pub struct Expirations {
 /// A sampled key with a deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExpiringKey {
-    /// When the key expires, or becomes due under its rule (Unix time).
-    pub due_ms: u64,
+    /// When the key expires, or becomes due under its rule.
+    #[serde(rename = "due_ms")]
+    pub due_at: UnixTime,
     /// The TTL that the key was given.
     pub ttl_ms: u32,
     /// The time from the key's last read to that of its family. `None`: no client is expected to load the key.

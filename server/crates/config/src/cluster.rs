@@ -9,6 +9,7 @@ use rondache_common::options::Retention;
 use rondache_protocol::{
     bus::hello::{Refusal, VERSIONS},
     slot::WholeDatabases,
+    time::BootTime,
 };
 
 use crate::{secret_file::SecretFile, settings::Settings};
@@ -179,8 +180,8 @@ impl Default for ClusterSettings {
 impl ClusterSettings {
     /// How long owners remember write ids, so that a retry does not run twice. It must exceed the sum of two times: how
     /// long an entry node may retry a request, and how long it takes to detect the owner's death.
-    pub fn write_id_retention(&self, now_boot_ms: u64) -> Retention {
-        Retention { now_boot_ms, kept_ms: 2 * self.request_deadline_ms + 2 * FAILURE_DETECTION_MAX_MS }
+    pub fn write_id_retention(&self, now: BootTime) -> Retention {
+        Retention { now, kept_ms: 2 * self.request_deadline_ms + 2 * FAILURE_DETECTION_MAX_MS }
     }
 }
 

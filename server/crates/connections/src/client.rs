@@ -16,6 +16,7 @@ use dashmap::DashMap;
 use parking_lot::{Mutex, MutexGuard};
 use rondache_acl::user::DEFAULT_USER;
 use rondache_config::settings::{OutputLimit, OutputLimits};
+use rondache_protocol::time::{AtomicUnixTime, UnixTime};
 use rondache_request::table::LastCommand;
 use tokio_util::sync::DropGuard;
 
@@ -32,12 +33,12 @@ pub struct Client {
     pub local_addr: SocketAddr,
     /// The socket's file descriptor, for CLIENT LIST.
     pub(crate) fd: i32,
-    /// When the client connected (Unix time in ms).
-    pub created_ms: u64,
+    /// When the client connected.
+    pub created_at: UnixTime,
     /// Messages to the client.
     pub mailbox: Mailbox,
-    /// When the client last sent something (Unix time in ms).
-    active_ms: AtomicU64,
+    /// When the client last sent something.
+    active_at: AtomicUnixTime,
     /// Facts for CLIENT LIST. The connection updates them when they change.
     facts: Mutex<ClientFacts>,
     /// Bytes received.
@@ -189,35 +190,35 @@ impl Clients {
     }
 
     /// Registers a new connection.
-    pub fn register(&self, addr: SocketAddr, local_addr: SocketAddr, fd: i32, now_ms: u64) -> Arc<Client> {
-        let client = self.create(addr, local_addr, fd, now_ms);
+    pub fn register(&self, addr: SocketAddr, local_addr: SocketAddr, fd: i32, now: UnixTime) -> Arc<Client> {
+        let client = self.create(addr, local_addr, fd, now);
         self.by_id.insert(client.id, client.clone());
         client
     }
 
     /// Creates a client that CLIENT LIST does not show: another node, or the embedding service.
-    pub fn create_unregistered(&self, addr: SocketAddr, local_addr: SocketAddr, now_ms: u64) -> Arc<Client> {
-        self.create(addr, local_addr, -1, now_ms)
+    pub fn create_unregistered(&self, addr: SocketAddr, local_addr: SocketAddr, now: UnixTime) -> Arc<Client> {
+        self.create(addr, local_addr, -1, now)
     }
 
     /// Creates an unregistered `Client` for the client `id` of another node. `link` is the connection from that node.
     pub fn of_other_node(id: u64, link: &Client) -> Arc<Client> {
-        Self::with_id(id, link.addr, link.local_addr, -1, link.created_ms)
+        Self::with_id(id, link.addr, link.local_addr, -1, link.created_at)
     }
 
-    fn create(&self, addr: SocketAddr, local_addr: SocketAddr, fd: i32, now_ms: u64) -> Arc<Client> {
-        Self::with_id(self.next_id.fetch_add(1, Ordering::Relaxed) + 1, addr, local_addr, fd, now_ms)
+    fn create(&self, addr: SocketAddr, local_addr: SocketAddr, fd: i32, now: UnixTime) -> Arc<Client> {
+        Self::with_id(self.next_id.fetch_add(1, Ordering::Relaxed) + 1, addr, local_addr, fd, now)
     }
 
-    fn with_id(id: u64, addr: SocketAddr, local_addr: SocketAddr, fd: i32, now_ms: u64) -> Arc<Client> {
+    fn with_id(id: u64, addr: SocketAddr, local_addr: SocketAddr, fd: i32, now: UnixTime) -> Arc<Client> {
         Arc::new(Client {
             id,
             addr,
             local_addr,
             fd,
-            created_ms: now_ms,
+            created_at: now,
             mailbox: Mailbox::default(),
-            active_ms: AtomicU64::new(now_ms),
+            active_at: AtomicUnixTime::new(now),
             facts: Mutex::new(ClientFacts { resp: 2, ..ClientFacts::default() }),
             bytes_in: AtomicU64::new(0),
             bytes_out: AtomicU64::new(0),
@@ -403,13 +404,13 @@ impl Client {
 
     /// Restarts the client's idle time.
     #[inline]
-    pub fn note_activity(&self, now_ms: u64) {
-        self.active_ms.store(now_ms, Ordering::Relaxed);
+    pub fn note_activity(&self, now: UnixTime) {
+        self.active_at.store(now, Ordering::Relaxed);
     }
 
     /// The time since the client's last activity.
-    pub fn idle_ms(&self, now_ms: u64) -> u64 {
-        now_ms.saturating_sub(self.active_ms.load(Ordering::Relaxed))
+    pub fn idle_ms(&self, now: UnixTime) -> u64 {
+        now.ms_since(self.active_at.load(Ordering::Relaxed))
     }
 
     /// Counts received bytes. Only the connection's own task may call it.
@@ -512,7 +513,7 @@ impl Client {
 
 /// Appends the CLIENT LIST line for `client` to `out`, without a line end. `running` is the current command, if
 /// `client` is the calling client.
-pub fn write_client_list_line(out: &mut String, client: &Client, now_ms: u64, running: Option<LastCommand>) {
+pub fn write_client_list_line(out: &mut String, client: &Client, now: UnixTime, running: Option<LastCommand>) {
     let (addr, local_addr) = client.display_addrs();
     let facts = client.facts().clone();
     let queued_bytes = facts.queued_bytes;
@@ -522,8 +523,8 @@ pub fn write_client_list_line(out: &mut String, client: &Client, now_ms: u64, ru
     let waiting_bytes = client.mailbox.waiting_bytes();
     let memory_bytes = memory_usage(client, &facts);
 
-    let age_s = now_ms.saturating_sub(client.created_ms) / 1000;
-    let idle_s = now_ms.saturating_sub(client.active_ms.load(Relaxed)) / 1000;
+    let age_s = now.ms_since(client.created_at) / 1000;
+    let idle_s = now.ms_since(client.active_at.load(Relaxed)) / 1000;
     let events = if waiting_bytes > 0 { "rw" } else { "r" };
     let command = running.or(client.last_command()).map_or_else(|| "NULL".to_owned(), LastCommand::name);
     let multi = facts.queued.map_or(-1, |queued| i64::try_from(queued).unwrap_or(i64::MAX));

@@ -1,18 +1,19 @@
 //! CLIENT PAUSE: delays commands for some time.
 
 use std::{
-    sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
+    sync::atomic::{AtomicBool, AtomicUsize, Ordering},
     time::Duration,
 };
 
 use parking_lot::Mutex;
+use rondache_protocol::time::{AtomicUnixTime, UnixTime};
 use tokio::sync::Notify;
 
 /// Which commands are delayed, and until when.
 #[derive(Debug, Default)]
 pub struct Pause {
-    /// When the pause ends (Unix time in ms). 0: no pause. The only field that is read if there is no pause.
-    until_ms: AtomicU64,
+    /// When the pause ends. 0: no pause. The only field that is read if there is no pause.
+    until: AtomicUnixTime,
     /// Whether all commands are delayed, and not only writes.
     delays_all: AtomicBool,
     /// Makes a change of the two fields above atomic.
@@ -24,20 +25,20 @@ pub struct Pause {
 }
 
 impl Pause {
-    /// Delays writes, or all commands, until `until_ms`. If there is already a pause, the later end and the stricter
+    /// Delays writes, or all commands, until the given time. If there is already a pause, the later end and the stricter
     /// mode apply.
-    pub fn begin(&self, until_ms: u64, all: bool, now_ms: u64) {
+    pub fn begin(&self, until: UnixTime, all: bool, now: UnixTime) {
         let _change = self.change.lock();
-        let old_until_ms = self.until_ms.load(Ordering::Relaxed);
-        let is_running = old_until_ms > now_ms;
+        let old_until = self.until.load(Ordering::Relaxed);
+        let is_running = old_until > now;
         self.delays_all.store(all || is_running && self.delays_all.load(Ordering::Relaxed), Ordering::Relaxed);
-        self.until_ms.store(until_ms.max(if is_running { old_until_ms } else { 0 }), Ordering::Release);
+        self.until.store(until.max(if is_running { old_until } else { UnixTime::ZERO }), Ordering::Release);
     }
 
     /// Ends the pause.
     pub fn end(&self) {
         let _change = self.change.lock();
-        self.until_ms.store(0, Ordering::Release);
+        self.until.store(UnixTime::ZERO, Ordering::Release);
         self.pause_ended.notify_waiters();
     }
 
@@ -45,43 +46,41 @@ impl Pause {
     /// pause.
     #[inline]
     pub fn may_be_active(&self) -> bool {
-        self.until_ms.load(Ordering::Relaxed) != 0
+        self.until.load(Ordering::Relaxed) != UnixTime::ZERO
     }
 
     /// Returns the remaining time in ms, or `None` if there is no pause. Clears a pause that has expired.
-    pub fn remaining_ms(&self, now_ms: u64) -> Option<u64> {
-        let until_ms = self.until_ms.load(Ordering::Acquire);
-        if until_ms > now_ms {
-            return Some(until_ms - now_ms);
+    pub fn remaining_ms(&self, now: UnixTime) -> Option<u64> {
+        let until = self.until.load(Ordering::Acquire);
+        if until > now {
+            return Some(until - now);
         }
-        if until_ms != 0 {
+        if until != UnixTime::ZERO {
             let _change = self.change.lock();
             // If another pause has started in the meantime, leave it.
-            let _ = self.until_ms.compare_exchange(until_ms, 0, Ordering::AcqRel, Ordering::Relaxed);
+            let _ = self.until.compare_exchange(until, UnixTime::ZERO, Ordering::AcqRel, Ordering::Relaxed);
         }
         None
     }
 
     /// Whether the pause delays a command. `writes`: the command may write.
-    pub fn delays_command(&self, writes: bool, now_ms: u64) -> bool {
-        self.may_be_active()
-            && self.remaining_ms(now_ms).is_some()
-            && (writes || self.delays_all.load(Ordering::Relaxed))
+    pub fn delays_command(&self, writes: bool, now: UnixTime) -> bool {
+        self.may_be_active() && self.remaining_ms(now).is_some() && (writes || self.delays_all.load(Ordering::Relaxed))
     }
 
     /// Whether a pause forbids all changes to keys, including expiry and eviction.
     #[inline]
-    pub fn delays_writes(&self, now_ms: u64) -> bool {
-        self.may_be_active() && self.remaining_ms(now_ms).is_some()
+    pub fn delays_writes(&self, now: UnixTime) -> bool {
+        self.may_be_active() && self.remaining_ms(now).is_some()
     }
 
     /// Resolves when delayed commands may try again.
-    pub async fn wait(&self, now_ms: u64) {
+    pub async fn wait(&self, now: UnixTime) {
         let pause_ended = self.pause_ended.notified();
         tokio::pin!(pause_ended);
         // Register before reading the deadline. Otherwise a CLIENT UNPAUSE in between would be missed.
         pause_ended.as_mut().enable();
-        let Some(remaining_ms) = self.remaining_ms(now_ms) else { return };
+        let Some(remaining_ms) = self.remaining_ms(now) else { return };
         tokio::select! {
             biased;
             () = pause_ended => {}
@@ -115,25 +114,29 @@ impl Drop for PausedClientGuard<'_> {
 mod tests {
     use super::*;
 
+    const fn at_ms(ms: u64) -> UnixTime {
+        UnixTime::from_ms(ms)
+    }
+
     #[test]
     fn a_pause_of_writes_lets_reads_pass_and_ends_by_itself() {
         let pause = Pause::default();
-        pause.begin(100, false, 0);
-        assert!(pause.delays_command(true, 99));
-        assert!(!pause.delays_command(false, 99));
-        assert!(!pause.delays_command(true, 100));
+        pause.begin(at_ms(100), false, UnixTime::ZERO);
+        assert!(pause.delays_command(true, at_ms(99)));
+        assert!(!pause.delays_command(false, at_ms(99)));
+        assert!(!pause.delays_command(true, at_ms(100)));
         assert!(!pause.may_be_active());
     }
 
     #[test]
     fn the_longer_and_the_stricter_of_two_pauses_hold() {
         let pause = Pause::default();
-        pause.begin(200, true, 0);
-        pause.begin(20, false, 10);
-        assert!(pause.delays_command(false, 150));
+        pause.begin(at_ms(200), true, UnixTime::ZERO);
+        pause.begin(at_ms(20), false, at_ms(10));
+        assert!(pause.delays_command(false, at_ms(150)));
         pause.end();
-        pause.begin(300, false, 160);
-        assert!(!pause.delays_command(false, 200));
-        assert!(pause.delays_command(true, 200));
+        pause.begin(at_ms(300), false, at_ms(160));
+        assert!(!pause.delays_command(false, at_ms(200)));
+        assert!(pause.delays_command(true, at_ms(200)));
     }
 }

@@ -22,6 +22,7 @@ use std::{
 };
 
 use rondache_config::settings::Settings;
+use rondache_protocol::time::BootTime;
 use rondache_store::{
     Store,
     compact::{CompactionTask, CompactionWork, Compactor, CompressionScope, DefragHints, NoDefragHints},
@@ -204,7 +205,7 @@ pub struct CompactionPolicy<'n> {
     gap_bytes: u64,
     unallocated_bytes: u64,
     /// Since when the node has been so full that slot transfers to it should wait for compression.
-    behind_since_ms: Option<u64>,
+    behind_since: Option<BootTime>,
 }
 
 impl<'n> CompactionPolicy<'n> {
@@ -217,12 +218,12 @@ impl<'n> CompactionPolicy<'n> {
             defragmentation: Defragmentation::Off,
             gap_bytes: 0,
             unallocated_bytes: 0,
-            behind_since_ms: None,
+            behind_since: None,
         }
     }
 
     /// Chooses the next task. `work` is what the compactor has done for the last one.
-    pub fn plan(&mut self, settings: &Settings, work: CompactionWork, now_ms: u64) -> CompactionTask {
+    pub fn plan(&mut self, settings: &Settings, work: CompactionWork, now: BootTime) -> CompactionTask {
         let memory = self.memory;
         let limit_bytes = Some(memory.limit.lock().bytes()).filter(|&bytes| bytes > 0).unwrap_or(u64::MAX);
         let key_bytes = memory.current_usage().dataset_bytes();
@@ -231,7 +232,7 @@ impl<'n> CompactionPolicy<'n> {
         if memory.process_allocator().is_some() {
             self.measure_gaps(work);
             let heap = Heap { key_bytes, gap_bytes: self.gap_bytes, limit_bytes };
-            self.defragmentation = self.defragmentation.next(heap, work, now_ms);
+            self.defragmentation = self.defragmentation.next(heap, work, now);
             memory.compaction.closes_large_gaps.store(self.defragmentation.is_running() && heap.is_sparse(), Relaxed);
         }
 
@@ -300,7 +301,7 @@ impl<'n> CompactionPolicy<'n> {
     }
 
     /// Publishes whether compression has work left, and resumes slot transfers that need not wait any longer.
-    pub fn report(&mut self, compactor: &Compactor<'_>, settings: &Settings, now_ms: u64) {
+    pub fn report(&mut self, compactor: &Compactor<'_>, settings: &Settings, now: BootTime) {
         let memory = self.memory;
         let state = &memory.compaction;
         let has_wider_scope = settings.compresses && self.scope < CompressionScope::All;
@@ -310,8 +311,8 @@ impl<'n> CompactionPolicy<'n> {
 
         // A pause does not time out while the keys exceed the limit. Compression or eviction will end that.
         let is_behind = memory.is_full_of_plain_strings(self.store);
-        self.behind_since_ms = is_behind.then(|| self.behind_since_ms.unwrap_or(now_ms));
-        let has_timed_out = self.behind_since_ms.is_some_and(|since_ms| now_ms >= since_ms + TRANSFER_PAUSE_MS_MAX)
+        self.behind_since = is_behind.then(|| self.behind_since.unwrap_or(now));
+        let has_timed_out = self.behind_since.is_some_and(|since| now >= since + TRANSFER_PAUSE_MS_MAX)
             && memory.current_usage().dataset_bytes() <= memory.limit.lock().bytes() / 100 * 101;
         state.has_pause_timed_out.store(has_timed_out, Relaxed);
 

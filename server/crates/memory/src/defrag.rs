@@ -10,6 +10,7 @@
 //! ```
 //! A run ends only with a pass, because a page is free only when its last block has left.
 
+use rondache_protocol::time::BootTime;
 use rondache_store::compact::{ADDRESS_STRIPES, CompactionWork};
 
 /// A full node defragments from this share of gaps on, in percent of the keys' memory, down to the second share.
@@ -64,7 +65,7 @@ pub(crate) enum Defragmentation {
     /// These gaps are between blocks that cannot be moved, such as those of large collections.
     Stuck {
         gap_bytes: u64,
-        until_ms: u64,
+        until: BootTime,
     },
 }
 
@@ -82,14 +83,14 @@ impl Defragmentation {
     }
 
     /// The state after the compactor has done `work`.
-    pub(crate) fn next(self, heap: Heap, work: CompactionWork, now_ms: u64) -> Self {
+    pub(crate) fn next(self, heap: Heap, work: CompactionWork, now: BootTime) -> Self {
         match self {
             Self::Running(mut pass) => {
                 pass.moved_bytes += work.moved_bytes;
-                if work.passes == 0 { Self::Running(pass) } else { Self::after_pass(pass, heap, now_ms) }
+                if work.passes == 0 { Self::Running(pass) } else { Self::after_pass(pass, heap, now) }
             }
-            Self::Stuck { gap_bytes, until_ms }
-                if now_ms < until_ms && heap.gap_bytes <= gap_bytes + heap.percent_of_keys(STOP_GAP_PERCENT) =>
+            Self::Stuck { gap_bytes, until }
+                if now < until && heap.gap_bytes <= gap_bytes + heap.percent_of_keys(STOP_GAP_PERCENT) =>
             {
                 self
             }
@@ -102,7 +103,7 @@ impl Defragmentation {
         Self::Running(Pass { gap_bytes_before: heap.gap_bytes, moved_bytes: 0, fruitless_before })
     }
 
-    fn after_pass(pass: Pass, heap: Heap, now_ms: u64) -> Self {
+    fn after_pass(pass: Pass, heap: Heap, now: BootTime) -> Self {
         let freed_bytes = pass.gap_bytes_before.saturating_sub(heap.gap_bytes);
         let gain_bytes_min = heap.gap_bytes / ADDRESS_STRIPES as u64 / FRUITLESS_DIVISOR;
         let fruitless = if freed_bytes.max(pass.moved_bytes) < gain_bytes_min { pass.fruitless_before + 1 } else { 0 };
@@ -110,7 +111,7 @@ impl Defragmentation {
         if heap.gap_bytes <= UNAVOIDABLE_GAP_BYTES + heap.percent_of_keys(STOP_GAP_PERCENT) {
             Self::Off
         } else if fruitless == FRUITLESS_PASSES_MAX {
-            Self::Stuck { gap_bytes: heap.gap_bytes, until_ms: now_ms + RETRY_DELAY_MS }
+            Self::Stuck { gap_bytes: heap.gap_bytes, until: now + RETRY_DELAY_MS }
         } else {
             Self::begin_pass(heap, fruitless)
         }
@@ -133,29 +134,30 @@ mod tests {
 
     #[test]
     fn small_gaps_matter_only_on_a_full_node() {
-        let starts = |heap| Defragmentation::Off.next(heap, work(0, 0), 0).is_running();
+        let starts = |heap| Defragmentation::Off.next(heap, work(0, 0), BootTime::ZERO).is_running();
         assert!(!starts(heap(200, 9)) && starts(heap(200, 11)));
         assert!(!starts(heap(160, 25)) && starts(heap(160, 27)));
     }
 
     #[test]
     fn run_ends_well_below_its_start_and_only_with_a_pass() {
-        let running = Defragmentation::Off.next(heap(200, 11), work(0, 0), 0);
-        assert!(running.next(heap(200, 7), work(1, MIB), 0).is_running());
-        assert!(running.next(heap(200, 5), work(0, MIB), 0).is_running());
-        assert!(!running.next(heap(200, 5), work(1, MIB), 0).is_running());
+        let running = Defragmentation::Off.next(heap(200, 11), work(0, 0), BootTime::ZERO);
+        assert!(running.next(heap(200, 7), work(1, MIB), BootTime::ZERO).is_running());
+        assert!(running.next(heap(200, 5), work(0, MIB), BootTime::ZERO).is_running());
+        assert!(!running.next(heap(200, 5), work(1, MIB), BootTime::ZERO).is_running());
     }
 
     #[test]
     fn stuck_gaps_are_tolerated_until_they_grow_or_time_has_passed() {
         let after_passes = |moved_bytes| {
-            (0..10).fold(Defragmentation::Off, |state, _| state.next(heap(200, 25), work(1, moved_bytes), 0))
+            (0..10)
+                .fold(Defragmentation::Off, |state, _| state.next(heap(200, 25), work(1, moved_bytes), BootTime::ZERO))
         };
         assert!(after_passes(MIB).is_running());
 
         let stuck = after_passes(1000);
-        assert!(!stuck.next(heap(200, 28), work(0, 0), RETRY_DELAY_MS - 1).is_running());
-        assert!(stuck.next(heap(200, 30), work(0, 0), 0).is_running());
-        assert!(stuck.next(heap(200, 25), work(0, 0), RETRY_DELAY_MS).is_running());
+        assert!(!stuck.next(heap(200, 28), work(0, 0), BootTime::from_ms(RETRY_DELAY_MS - 1)).is_running());
+        assert!(stuck.next(heap(200, 30), work(0, 0), BootTime::ZERO).is_running());
+        assert!(stuck.next(heap(200, 25), work(0, 0), BootTime::from_ms(RETRY_DELAY_MS)).is_running());
     }
 }

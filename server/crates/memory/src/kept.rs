@@ -10,7 +10,10 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use parking_lot::Mutex;
 use rondache_config::settings::{EvictionPolicy, Settings};
-use rondache_protocol::command::{CommandSpec, Flags, Group, KeyAccess, for_each_key};
+use rondache_protocol::{
+    command::{CommandSpec, Flags, Group, KeyAccess, for_each_key},
+    time::AtomicBootTime,
+};
 use rondache_request::{
     args::Args,
     error::{CommandError, CommandResult},
@@ -43,7 +46,7 @@ pub(super) struct KeptKeysUsage {
     /// Written or saved bytes that `advance_kept_keys_scan` has not yet turned into scan steps.
     unscanned_bytes: AtomicU64,
     /// When the kept keys last had room or their compression last gained, and what it had saved by then.
-    gained_at_ms: AtomicU64,
+    gained_at: AtomicBootTime,
     saved_bytes: AtomicU64,
 }
 
@@ -81,7 +84,7 @@ impl Memory {
         let waits = settings.compresses
             && spec.group != Group::List
             && self.are_kept_keys_full(settings)
-            && clock::boot_ms() < self.kept.gained_at_ms.load(Relaxed) + COMPRESSION_PATIENCE_MS;
+            && clock::boot_time() < self.kept.gained_at.load(Relaxed) + COMPRESSION_PATIENCE_MS;
         if waits {
             self.compaction.urge();
             self.waits.kept_keys.count_deferral();
@@ -149,7 +152,7 @@ impl Memory {
     /// the bytes recently written to them, and at least `steps_min`. Does nothing while another thread scans.
     #[inline(never)]
     pub fn advance_kept_keys_scan(&self, store: &Store, settings: &Settings, steps_min: u64) {
-        let KeptKeysUsage { tally, bytes, unscanned_bytes, gained_at_ms, saved_bytes } = &self.kept;
+        let KeptKeysUsage { tally, bytes, unscanned_bytes, gained_at, saved_bytes } = &self.kept;
         let Some(mut tally) = tally.try_lock() else { return };
 
         if settings.keep.is_empty() || settings.maxmemory_bytes == 0 {
@@ -167,7 +170,7 @@ impl Memory {
         let has_gained = tally.saved_bytes() > saved_bytes.load(Relaxed) + COMPRESSION_GAIN_BYTES_MIN;
         if (had_room || has_gained) && exceeds_kept_keys_limit(settings, tally.bytes()) {
             saved_bytes.store(tally.saved_bytes(), Relaxed);
-            gained_at_ms.store(clock::boot_ms(), Relaxed);
+            gained_at.store(clock::boot_time(), Relaxed);
         }
         bytes.store(tally.bytes(), Relaxed);
     }

@@ -39,6 +39,7 @@ use rondache_config::settings::{EvictionPolicy, Settings};
 use rondache_protocol::{
     bus::identity::Identity,
     resp::writer::{ReplyWriter, RespVersion},
+    time::AtomicBootTime,
 };
 use rondache_store::{
     Store,
@@ -104,7 +105,7 @@ pub struct Memory {
     /// Whether the last attempt to evict a key has failed.
     lacks_victims: AtomicBool,
     /// No eviction is attempted until this time: see [`Memory::evict_with_backoff`].
-    evict_backoff_until_ms: AtomicU64,
+    evict_backoff_until: AtomicBootTime,
     /// Incremented while a single write evicts very many keys, so that the worker does not look stalled.
     eviction_progress: AtomicU64,
     /// The highest measured use, for INFO.
@@ -300,10 +301,10 @@ impl Memory {
         if settings.keep.prefixes.is_empty() {
             return evict_one(ks, settings, None, rng);
         }
-        let began_ms = clock::boot_ms();
-        let has_evicted = began_ms >= self.evict_backoff_until_ms.load(Relaxed) && evict_one(ks, settings, None, rng);
+        let began_at = clock::boot_time();
+        let has_evicted = began_at >= self.evict_backoff_until.load(Relaxed) && evict_one(ks, settings, None, rng);
         if !has_evicted {
-            self.evict_backoff_until_ms.fetch_max(began_ms + 10 * (clock::boot_ms() - began_ms), Relaxed);
+            self.evict_backoff_until.fetch_max(began_at + 10 * (clock::boot_time() - began_at), Relaxed);
         }
         has_evicted
     }

@@ -23,7 +23,10 @@ use rondache_acl::{
     users::USERS_MAX,
 };
 use rondache_config::{parameters, settings::Settings, shield};
-use rondache_protocol::bus::identity::{ClusterId, NodeId};
+use rondache_protocol::{
+    bus::identity::{ClusterId, NodeId},
+    time::UnixTime,
+};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
@@ -131,7 +134,7 @@ pub struct Catalog {
     configured: ConfiguredHashes,
     /// Whether the node's configuration named the default user before the last restart or reload.
     had_password: bool,
-    started_ms: u64,
+    started_at: UnixTime,
     /// The cluster versions that this binary speaks.
     versions: (u16, u16),
     /// The catalog saved by the previous run. It may be outdated, so it is set aside until the node has the current
@@ -211,7 +214,7 @@ fn default_user_key() -> ItemKey {
 
 impl Catalog {
     /// The empty catalog of a node that is in no cluster yet.
-    pub fn new(node: NodeId, settings: &Settings, started_ms: u64) -> Self {
+    pub fn new(node: NodeId, settings: &Settings, started_at: UnixTime) -> Self {
         let own = catalog_items_in_settings(settings);
         let configured = explicitly_configured_items(settings);
         Self {
@@ -221,7 +224,7 @@ impl Catalog {
             own,
             configured,
             had_password: false,
-            started_ms,
+            started_at,
             versions: settings.cluster.versions,
             saved_catalog: None,
         }
@@ -230,14 +233,14 @@ impl Catalog {
     /// Records a reloaded configuration as this node's own, as if the node had been started with it now. The shared
     /// entries change only later, in `apply_agreed_config`. Returns the items to apply at once: at most the default
     /// user, if its configuration has changed.
-    pub(super) fn reconfigure(&mut self, settings: &Settings, now_ms: u64) -> Vec<ItemKey> {
+    pub(super) fn reconfigure(&mut self, settings: &Settings, now: UnixTime) -> Vec<ItemKey> {
         let own = catalog_items_in_settings(settings);
         let has_other_password = own.get(&default_user_key()) != self.own.get(&default_user_key());
         self.had_password |= contains_item(&self.configured, &default_user_key());
         self.own = own;
         self.configured = explicitly_configured_items(settings);
         if has_other_password {
-            self.started_ms = now_ms;
+            self.started_at = now;
         }
         Vec::from_iter((has_other_password && self.is_initialized()).then(default_user_key))
     }
@@ -283,7 +286,7 @@ impl Catalog {
     /// Called when the node has joined or started a cluster. Drops a saved catalog of another cluster. If this node
     /// started the cluster, fills the catalog from the saved one and from its configuration. Returns the items to
     /// apply.
-    pub(super) fn on_cluster_entered(&mut self, cluster: ClusterId, is_founder: bool, now_ms: u64) -> Vec<ItemKey> {
+    pub(super) fn on_cluster_entered(&mut self, cluster: ClusterId, is_founder: bool, now: UnixTime) -> Vec<ItemKey> {
         self.saved_catalog.take_if(|saved_catalog| saved_catalog.cluster != cluster);
         self.had_password |= self.saved_catalog.iter().any(|saved| saved.edited.contains(&default_user_key()));
         let Some(SavedCatalog { changes, edited, .. }) = self.saved_catalog.take_if(|_| is_founder) else {
@@ -299,9 +302,7 @@ impl Catalog {
         let mut items = self.merge(vec![cluster_version_entry(super::version::FIRST_VERSION)]);
         items.extend(self.merge(changes));
         if self.is_initialized() {
-            items.extend(
-                edited.iter().flat_map(|item| self.set_from_own_config(item, now_ms)).map(|change| change.item),
-            );
+            items.extend(edited.iter().flat_map(|item| self.set_from_own_config(item, now)).map(|change| change.item));
         }
 
         self.fill_from_own_settings();
@@ -311,8 +312,8 @@ impl Catalog {
 
     /// Records a change on this node, and returns it for the other nodes. `None` deletes the item. A change that
     /// exceeds the catalog's limits is returned too, but not stored.
-    pub fn set(&mut self, item: ItemKey, value: Option<String>, now_ms: u64) -> Change {
-        self.clock = now_ms.max(self.clock.saturating_add(1)).max(2);
+    pub fn set(&mut self, item: ItemKey, value: Option<String>, now: UnixTime) -> Change {
+        self.clock = now.as_ms().max(self.clock.saturating_add(1)).max(2);
         let change = Change { item, value, version: Version { time: self.clock, node: self.node } };
         if self.is_within_limits(&change) {
             self.entries.insert(change.item.clone(), change.clone());
@@ -324,7 +325,12 @@ impl Catalog {
 
     /// Records the current values of these settings and users, and returns the changes. The item `shield-rules` stands
     /// for every rule that has changed.
-    pub(crate) fn record_current_values(&mut self, settings: &Settings, items: &[ItemKey], now_ms: u64) -> Vec<Change> {
+    pub(crate) fn record_current_values(
+        &mut self,
+        settings: &Settings,
+        items: &[ItemKey],
+        now: UnixTime,
+    ) -> Vec<Change> {
         let value_of = |(kind, name): &ItemKey| match kind {
             Kind::User => settings.users.get(name).map(|user| rules::describe(user)),
             _ => parameters::lookup(name).map(|parameter| parameter.get_for_catalog(settings)),
@@ -343,15 +349,15 @@ impl Catalog {
             values.retain(|item, value| item.0 != Kind::Rule || self.get(item) != value.as_deref());
         }
 
-        values.into_iter().map(|(item, value)| self.set(item, value, now_ms)).collect()
+        values.into_iter().map(|(item, value)| self.set(item, value, now)).collect()
     }
 
     /// Gives an item the value from this node's configuration, which may be its default.
-    fn set_from_own_config(&mut self, item: &ItemKey, now_ms: u64) -> [Change; 2] {
+    fn set_from_own_config(&mut self, item: &ItemKey, now: UnixTime) -> [Change; 2] {
         let hash = self.configured.iter().find(|(named, _)| named == item).map(|(_, hash)| hash.to_string());
         let hash = hash.unwrap_or_else(|| format!("was {}", self.get(&configured_hash_key(item)).unwrap_or_default()));
         [(item.clone(), self.configured_value(item)), (configured_hash_key(item), Some(hash))]
-            .map(|(item, value)| self.set(item, value, now_ms))
+            .map(|(item, value)| self.set(item, value, now))
     }
 
     /// Returns an item's value in this node's configuration. Exception: if the configuration gives the default user
@@ -396,7 +402,7 @@ impl Catalog {
     /// Resets the items that no command has set, and that neither this node nor another member (`others`) configures.
     /// The default user is reset only by a node from whose own configuration it was removed. Otherwise a cluster would
     /// lose its password with the one member that has it.
-    pub(crate) fn reset_unconfigured_items(&mut self, others: &[&ConfiguredHashes], now_ms: u64) -> Vec<Change> {
+    pub(crate) fn reset_unconfigured_items(&mut self, others: &[&ConfiguredHashes], now: UnixTime) -> Vec<Change> {
         let named =
             BTreeSet::from_iter(others.iter().copied().chain([&self.configured]).flatten().map(|(item, _)| item));
         let items = [Kind::Setting, Kind::User, Kind::Rule].into_iter().flat_map(|kind| self.live_items_of(kind));
@@ -405,14 +411,14 @@ impl Catalog {
             Vec::from_iter(items.filter(|item| self.is_as_configured(item) && !self.is_set_by_command(item)).cloned());
         let reset = |item| {
             tracing::warn!(?item, "no member has this in its configuration any more, so its default applies");
-            self.set_from_own_config(item, now_ms)
+            self.set_from_own_config(item, now)
         };
         items.iter().flat_map(reset).collect()
     }
 
     /// Applies each newly configured value that all other members (`others`) have configured too, and returns the
     /// changes. A value that was reset, because its member was away, needs no agreement.
-    pub(crate) fn apply_agreed_config(&mut self, others: &[&ConfiguredHashes], now_ms: u64) -> Vec<Change> {
+    pub(crate) fn apply_agreed_config(&mut self, others: &[&ConfiguredHashes], now: UnixTime) -> Vec<Change> {
         let was_reset = |(item, hash): &(ItemKey, u64)| {
             self.get(&configured_hash_key(item)) == Some(&format!("was {hash}")) && !self.is_set_by_command(item)
         };
@@ -420,7 +426,7 @@ impl Catalog {
             self.is_initialized() && (was_reset(mine) || others.iter().all(|theirs| theirs.contains(mine)))
         });
         let agreed: Vec<ItemKey> = agreed.map(|(item, _)| item.clone()).collect();
-        agreed.iter().flat_map(|item| self.set_from_own_config(item, now_ms)).collect()
+        agreed.iter().flat_map(|item| self.set_from_own_config(item, now)).collect()
     }
 
     fn is_within_limits(&self, change: &Change) -> bool {
@@ -487,10 +493,11 @@ impl Catalog {
 
     /// Replaces old tombstones by range tombstones if there are too many, and returns those. Only one node of a cluster
     /// may do that, and it must have all entries: the others delete the old items that it lacks.
-    pub(super) fn compact_tombstones(&mut self, now_ms: u64) -> Vec<Change> {
+    pub(super) fn compact_tombstones(&mut self, now: UnixTime) -> Vec<Change> {
         let range_of = |kind| {
             let tombstones = self.entries.values().filter(|change| change.item.0 == kind && change.value.is_none());
-            let old = tombstones.map(|change| change.version).filter(|it| it.time + TOMBSTONE_AGE_MS_MIN <= now_ms);
+            let old =
+                tombstones.map(|change| change.version).filter(|it| it.time + TOMBSTONE_AGE_MS_MIN <= now.as_ms());
             let version = old.clone().nth(TOMBSTONES_MAX).and_then(|_| old.max())?;
             let spared = Vec::from_iter(self.live_items_of(kind).map(name_hash)).join(" ");
             Some(Change { item: range_tombstone_key(kind), value: Some(spared), version })
@@ -567,7 +574,7 @@ impl Catalog {
     fn with_own_password(&self, item: &ItemKey, rules: &str) -> String {
         let is_pending =
             *item == default_user_key() && self.unagreed_config_items().any(|(pending, _)| pending == item);
-        let is_earlier = self.entries.get(item).is_some_and(|change| change.version.time <= self.started_ms);
+        let is_earlier = self.entries.get(item).is_some_and(|change| change.version.time <= self.started_at.as_ms());
         let own = self.own.get(item).filter(|_| is_pending && is_earlier).map_or("", String::as_str);
         own.split(' ').filter(|rule| rule.starts_with('#')).fold(rules.to_owned(), |rules, hash| rules + " " + hash)
     }
@@ -611,7 +618,7 @@ mod tests {
 
     use super::*;
 
-    const STARTED_MS: u64 = 100;
+    const STARTED_AT: UnixTime = at_ms(100);
 
     /// A catalog with the settings that it is applied to.
     struct Member(Catalog, Settings);
@@ -622,7 +629,7 @@ mod tests {
             for (name, value) in configured {
                 parameters::lookup(name).unwrap().set(&mut settings, value).unwrap();
             }
-            Self(Catalog::new(NodeId(id), &settings, STARTED_MS), settings)
+            Self(Catalog::new(NodeId(id), &settings, STARTED_AT), settings)
         }
 
         fn founder(configured: &[(&str, &str)]) -> Self {
@@ -639,6 +646,10 @@ mod tests {
         fn accepts_password(&self, password: &str) -> bool {
             self.1.users.log_in(b"default", password.as_bytes()).is_some()
         }
+    }
+
+    const fn at_ms(ms: u64) -> UnixTime {
+        UnixTime::from_ms(ms)
     }
 
     fn user(name: &str) -> ItemKey {
@@ -671,8 +682,8 @@ mod tests {
         let mut founder = Member::founder(&[("user", "u on")]);
         let mut apart = Member::new(2, &[]);
         apart.merge_from(&founder);
-        (200..205).for_each(|now_ms| drop(apart.0.set(user("u"), Some("on nopass".to_owned()), now_ms)));
-        founder.0.set(user("u"), None, 300);
+        (200..205).map(at_ms).for_each(|now| drop(apart.0.set(user("u"), Some("on nopass".to_owned()), now)));
+        founder.0.set(user("u"), None, at_ms(300));
         founder.merge_from(&apart);
         apart.merge_from(&founder);
         assert!(founder.0.get(&user("u")).is_none() && apart.1.users.get("u").is_none());
@@ -682,9 +693,9 @@ mod tests {
     fn change_wins_over_those_that_its_node_knew_although_its_clock_is_behind() {
         let mut ahead = Member::founder(&[]);
         let mut behind = Member::new(2, &[]);
-        ahead.0.set(user("u"), Some("on".to_owned()), 9_000);
+        ahead.0.set(user("u"), Some("on".to_owned()), at_ms(9_000));
         behind.merge_from(&ahead);
-        behind.0.set(user("u"), None, 200);
+        behind.0.set(user("u"), None, at_ms(200));
         ahead.merge_from(&behind);
         assert_eq!(ahead.0.get(&user("u")), None);
     }
@@ -695,41 +706,44 @@ mod tests {
         let mut new = Member::new(2, &[("requirepass", "new")]);
         new.merge_from(&old);
         assert!(new.accepts_password("old") && new.accepts_password("new") && !new.accepts_password("other"));
-        assert!(new.0.apply_agreed_config(&[old.0.configured_hashes()], 200).is_empty());
-        let agreed = new.0.apply_agreed_config(&[&new.0.configured_hashes().clone()], 200);
+        assert!(new.0.apply_agreed_config(&[old.0.configured_hashes()], at_ms(200)).is_empty());
+        let agreed = new.0.apply_agreed_config(&[&new.0.configured_hashes().clone()], at_ms(200));
         new.0.apply(&mut new.1, &Vec::from_iter(agreed.into_iter().map(|change| change.item)));
         assert!(!new.accepts_password("old") && new.accepts_password("new"));
-        new.0.set(user("default"), Some("on nopass".to_owned()), 300);
-        assert!(new.0.apply_agreed_config(&[], 400).is_empty(), "the same configuration does not undo a command");
+        new.0.set(user("default"), Some("on nopass".to_owned()), at_ms(300));
+        assert!(
+            new.0.apply_agreed_config(&[], at_ms(400)).is_empty(),
+            "the same configuration does not undo a command"
+        );
     }
 
     #[test]
     fn members_that_name_no_password_do_not_remove_it() {
         let mut joiner = Member::new(2, &[]);
         joiner.merge_from(&Member::founder(&[("requirepass", "secret")]));
-        assert!(joiner.0.apply_agreed_config(&[], 200).is_empty() && !joiner.accepts_password("other"));
+        assert!(joiner.0.apply_agreed_config(&[], at_ms(200)).is_empty() && !joiner.accepts_password("other"));
     }
 
     #[test]
     fn removal_of_a_password_can_be_undone_and_spares_what_a_command_has_set() {
         let mut member = Member::founder(&[("requirepass", "secret")]);
         let is_open = |catalog: &Catalog| catalog.get(&default_user_key()).unwrap().contains("nopass");
-        member.0.reconfigure(&Settings::default(), 200);
-        member.0.reset_unconfigured_items(&[&Vec::new()], 200);
+        member.0.reconfigure(&Settings::default(), at_ms(200));
+        member.0.reset_unconfigured_items(&[&Vec::new()], at_ms(200));
         assert!(is_open(&member.0));
-        member.0.reconfigure(&member.1, 300);
-        member.0.apply_agreed_config(&[&Vec::new()], 300);
+        member.0.reconfigure(&member.1, at_ms(300));
+        member.0.apply_agreed_config(&[&Vec::new()], at_ms(300));
         assert!(!is_open(&member.0));
-        member.0.set(default_user_key(), Some("off".to_owned()), 400);
-        member.0.reconfigure(&Settings::default(), 500);
-        assert!(member.0.reset_unconfigured_items(&[], 500).is_empty());
+        member.0.set(default_user_key(), Some("off".to_owned()), at_ms(400));
+        member.0.reconfigure(&Settings::default(), at_ms(500));
+        assert!(member.0.reset_unconfigured_items(&[], at_ms(500)).is_empty());
     }
 
     #[test]
     fn returning_node_brings_its_cluster_version_only_up_to_a_limit() {
         for (version_max, brought) in [(1, None), (2, Some(2))] {
             let mut returning = Member::new(2, &[]);
-            let changes = vec![cluster_version_entry(2), returning.0.set(user("u"), Some("on".to_owned()), 200)];
+            let changes = vec![cluster_version_entry(2), returning.0.set(user("u"), Some("on".to_owned()), at_ms(200))];
             returning.0.stash_saved_catalog(SavedCatalog { cluster: ClusterId(1), changes, edited: Vec::new() });
             returning.merge_from(&Member::founder(&[]));
             let changes = returning.0.take_saved_changes(version_max);
@@ -744,19 +758,19 @@ mod tests {
         let mut founder = Member::founder(&configured);
         let mut joiner = Member::new(2, &[]);
         joiner.merge_from(&founder);
-        assert!(joiner.0.reset_unconfigured_items(&[founder.0.configured_hashes()], 200).is_empty());
+        assert!(joiner.0.reset_unconfigured_items(&[founder.0.configured_hashes()], at_ms(200)).is_empty());
 
         let before = catalog_items_in_settings(&founder.1);
-        joiner.0.reset_unconfigured_items(&[], 200);
+        joiner.0.reset_unconfigured_items(&[], at_ms(200));
         founder.merge_from(&joiner);
         assert_eq!(catalog_items_in_settings(&founder.1), Member::new(3, &configured[3..]).0.own);
 
-        founder.0.apply_agreed_config(&[joiner.0.configured_hashes()], 300);
+        founder.0.apply_agreed_config(&[joiner.0.configured_hashes()], at_ms(300));
         joiner.merge_from(&founder);
         assert_eq!(catalog_items_in_settings(&joiner.1), before);
 
-        joiner.0.set(user("u"), Some(before[&user("u")].clone()), 400);
-        assert!(joiner.0.reset_unconfigured_items(&[], 500).iter().all(|change| change.item != user("u")));
+        joiner.0.set(user("u"), Some(before[&user("u")].clone()), at_ms(400));
+        assert!(joiner.0.reset_unconfigured_items(&[], at_ms(500)).iter().all(|change| change.item != user("u")));
     }
 
     #[test]
@@ -765,13 +779,18 @@ mod tests {
             let mut stayed = Member::founder(&[]);
             let mut away = Member::new(2, &[]);
             let item = |name: &str| (kind, name.to_owned());
-            ["0", "kept", "gone"].into_iter().for_each(|name| drop(stayed.0.set(item(name), Some(String::new()), 200)));
+            ["0", "kept", "gone"]
+                .into_iter()
+                .for_each(|name| drop(stayed.0.set(item(name), Some(String::new()), at_ms(200))));
             away.merge_from(&stayed);
 
-            away.0.set(item("gone"), None, 250);
-            (0..=TOMBSTONES_MAX).for_each(|number| drop(stayed.0.set(item(&number.to_string()), None, 300)));
-            assert!(stayed.0.compact_tombstones(2_000).is_empty() && stayed.0.compact_tombstones(9_000).len() == 1);
-            away.0.set(item("later"), Some(String::new()), 9_000);
+            away.0.set(item("gone"), None, at_ms(250));
+            (0..=TOMBSTONES_MAX).for_each(|number| drop(stayed.0.set(item(&number.to_string()), None, at_ms(300))));
+            assert!(
+                stayed.0.compact_tombstones(at_ms(2_000)).is_empty()
+                    && stayed.0.compact_tombstones(at_ms(9_000)).len() == 1
+            );
+            away.0.set(item("later"), Some(String::new()), at_ms(9_000));
 
             let (first, second) = if is_away_first { (&mut away, &mut stayed) } else { (&mut stayed, &mut away) };
             first.merge_from(second);
@@ -788,10 +807,10 @@ mod tests {
     fn catalogs_agree_after_two_nodes_have_compacted_the_same_tombstones() {
         let mut one = Member::founder(&[]);
         let mut other = Member::new(2, &[]);
-        (0..=TOMBSTONES_MAX).for_each(|number| drop(one.0.set(user(&number.to_string()), None, 300)));
+        (0..=TOMBSTONES_MAX).for_each(|number| drop(one.0.set(user(&number.to_string()), None, at_ms(300))));
         other.merge_from(&one);
-        other.0.set(user("later"), Some(String::new()), 8_000);
-        assert_ne!(one.0.compact_tombstones(9_000), other.0.compact_tombstones(9_000));
+        other.0.set(user("later"), Some(String::new()), at_ms(8_000));
+        assert_ne!(one.0.compact_tombstones(at_ms(9_000)), other.0.compact_tombstones(at_ms(9_000)));
         one.merge_from(&other);
         other.merge_from(&one);
         assert!(one.0.digest() == other.0.digest() && one.0.get(&user("later")).is_some());
@@ -800,7 +819,7 @@ mod tests {
     #[test]
     fn user_that_cannot_be_read_loses_its_permissions() {
         let mut member = Member::founder(&[("user", "u on")]);
-        member.0.set(user("u"), Some("on nopass +newer".to_owned()), 200);
+        member.0.set(user("u"), Some("on nopass +newer".to_owned()), at_ms(200));
         member.0.apply(&mut member.1, &[user("u")]);
         assert_eq!(catalog_items_in_settings(&member.1)[&user("u")], "off resetchannels -@all");
         assert!(!format!("{:?} {:?}", member.0, Vec::from_iter(member.0.changes())).contains("nopass"));
@@ -810,8 +829,8 @@ mod tests {
         #[test]
         fn nodes_agree_for_any_order_of_messages(steps in prop::collection::vec((0_usize..3, 0_usize..3, 0_u64..9), 1..30)) {
             let mut nodes = [1, 2, 3].map(|id| Member::new(id, &[]).0);
-            for (at, from, now_ms) in steps {
-                nodes[at].set(user(&(now_ms % 2).to_string()), (now_ms > 2).then(|| now_ms.to_string()), now_ms);
+            for (at, from, ms) in steps {
+                nodes[at].set(user(&(ms % 2).to_string()), (ms > 2).then(|| ms.to_string()), at_ms(ms));
                 let changes = nodes[from].changes().cloned().collect();
                 nodes[at].merge(changes);
             }

@@ -40,7 +40,10 @@ use std::{net::SocketAddr, sync::Arc};
 use parking_lot::Mutex;
 use rondache_cluster::member::{Addrs, ClientAddrs, WEIGHT_ONE};
 use rondache_config::{cluster::loopback_if_unspecified, settings::Settings};
-use rondache_protocol::bus::identity::{Identity, NodeId};
+use rondache_protocol::{
+    bus::identity::{Identity, NodeId},
+    time::UnixTime,
+};
 use rondache_status::{ClusterStatus, KeysByDatabase};
 
 use self::{
@@ -87,14 +90,14 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// A cluster of this node alone, which owns every slot. `started_ms` is its generation.
-    pub fn new(id: NodeId, started_ms: u64, settings: &Settings) -> Self {
-        let mut catalog = Catalog::new(id, settings, started_ms);
+    /// A cluster of this node alone, which owns every slot. `started_at` is its generation.
+    pub fn new(id: NodeId, started_at: UnixTime, settings: &Settings) -> Self {
+        let mut catalog = Catalog::new(id, settings, started_at);
         if settings.cluster.join.is_empty() {
             catalog.fill_from_own_settings();
         }
         Self {
-            identity: Identity { generation: started_ms, id },
+            identity: Identity { generation: started_at.as_ms(), id },
             routing: Routing::default(),
             read_routes: ReadRoutes::default(),
             guard: FreezeGuard::default(),

@@ -4,15 +4,14 @@
 //! join. In a cluster they are reported as problems, because many applications swallow the errors.
 //! A known [`Application`] is reported by its name, with its own remedy.
 
-use std::{
-    fmt::Write as _,
-    net::SocketAddr,
-    sync::atomic::{AtomicU64, Ordering::Relaxed},
-};
+use std::{fmt::Write as _, net::SocketAddr, sync::atomic::Ordering::Relaxed};
 
 use parking_lot::Mutex;
 use rondache_config::{parameters::show_databases, settings::Settings};
-use rondache_protocol::slot::WholeDatabases;
+use rondache_protocol::{
+    slot::WholeDatabases,
+    time::{AtomicBootTime, BootTime},
+};
 use rondache_status::problems::{AdvisedCommand, Growth, Problem, problem};
 use rondache_system::clock;
 use serde::{Deserialize, Serialize};
@@ -87,8 +86,8 @@ pub struct Sighting<'a> {
 pub struct Obstacles {
     /// Bound: in each database three, and one for each [`Application`].
     groups: Mutex<Vec<ObstacleGroup>>,
-    /// Until when a second node may join in spite of them, by the boot clock.
-    admits_until_ms: AtomicU64,
+    /// Until when a second node may join in spite of them.
+    admits_until: AtomicBootTime,
     /// Notified when the groups should be saved.
     pub(super) changed: Notify,
 }
@@ -109,13 +108,13 @@ pub struct ObstacleGroup {
     /// A whole database that a remedy can name.
     #[serde(skip)]
     whole_db: Option<usize>,
-    /// Until when the group is reported as a problem, by the boot clock.
+    /// Until when the group is reported as a problem.
     #[serde(skip)]
-    reported_until_ms: u64,
+    reported_until: BootTime,
 }
 
 fn unix_hour() -> u64 {
-    clock::unix_ms() / 3_600_000
+    clock::unix_time().as_mins() / 60
 }
 
 /// Makes a text that a client has chosen fit for logs and terminals.
@@ -171,7 +170,7 @@ impl Obstacles {
     /// Called whenever there are other members. The first time it reports the recent commands as problems, because they
     /// fail from now on.
     pub fn on_other_members(&self) {
-        if self.admits_until_ms.swap(u64::MAX, Relaxed) == u64::MAX {
+        if self.admits_until.swap(BootTime::MAX, Relaxed) == BootTime::MAX {
             return;
         }
         self.groups.lock().retain_mut(|group| {
@@ -184,19 +183,19 @@ impl Obstacles {
 
     /// Ends the problems. The other member of a cluster of two may only be restarting, so it is admitted for a while.
     pub fn on_last_member(&self) {
-        self.groups.lock().iter_mut().for_each(|group| group.reported_until_ms = 0);
-        if self.admits_until_ms.load(Relaxed) == u64::MAX {
+        self.groups.lock().iter_mut().for_each(|group| group.reported_until = BootTime::ZERO);
+        if self.admits_until.load(Relaxed) == BootTime::MAX {
             self.admit();
         }
     }
 
     /// Lets a second node join in the next minutes, in spite of all commands.
     pub fn admit(&self) {
-        self.admits_until_ms.store(clock::boot_ms() + ONE_TIME_PROBLEM_TTL.as_millis() as u64, Relaxed);
+        self.admits_until.store(clock::boot_time() + ONE_TIME_PROBLEM_TTL.as_millis() as u64, Relaxed);
     }
 
     fn is_admitting(&self) -> bool {
-        clock::boot_ms() < self.admits_until_ms.load(Relaxed)
+        clock::boot_time() < self.admits_until.load(Relaxed)
     }
 
     /// Forgets all obstacles.
@@ -221,8 +220,8 @@ impl Obstacles {
     /// Returns a problem for each group of commands that the cluster has refused lately.
     pub(super) fn problems(&self) -> Vec<Problem> {
         let groups = self.groups.lock();
-        let now_ms = clock::boot_ms();
-        groups.iter().filter(|group| now_ms < group.reported_until_ms).map(ObstacleGroup::problem).collect()
+        let now = clock::boot_time();
+        groups.iter().filter(|group| now < group.reported_until).map(ObstacleGroup::problem).collect()
     }
 
     /// Why a second node must wait, and what to do. `me` is this node's address for clients.
@@ -327,17 +326,17 @@ impl ObstacleGroup {
 
     fn report_as_problem(&mut self) {
         let db = self.db;
-        let now_ms = clock::boot_ms();
+        let now = clock::boot_time();
         // A refused call renews its report. A probe is never repeated, but its harm lasts.
-        let until_ms = if self.evidence() == Evidence::Probe {
-            u64::MAX
+        let until = if self.evidence() == Evidence::Probe {
+            BootTime::MAX
         } else {
-            now_ms + ONE_TIME_PROBLEM_TTL.as_millis() as u64
+            now + ONE_TIME_PROBLEM_TTL.as_millis() as u64
         };
 
         if self.cause == Some(ObstacleCause::Isolation) {
             tracing::warn!("in database {db} the cluster isolates {} only within each slot", self.format_commands());
-        } else if std::mem::replace(&mut self.reported_until_ms, until_ms) <= now_ms {
+        } else if std::mem::replace(&mut self.reported_until, until) <= now {
             let Problem { what, remedy, .. } = self.problem();
             tracing::warn!("{what}; {remedy}");
         }

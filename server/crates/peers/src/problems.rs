@@ -55,8 +55,8 @@ impl Problems {
             return;
         }
         let losses = &mut *self.losses.lock();
-        losses.add(loss, count, rondache_system::clock::unix_ms());
-        let minute = losses.last_ms / 60_000;
+        losses.add(loss, count, rondache_system::clock::unix_time());
+        let minute = losses.last_at.as_mins();
         self.raise(
             Duration::from_hours(1),
             format!("at {:02}:{:02} UTC {what}", minute / 60 % 24, minute % 60),

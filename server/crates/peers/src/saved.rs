@@ -18,6 +18,7 @@ use std::{
 
 use parking_lot::Mutex;
 use rondache_cluster::member::{MemberInfo, View};
+use rondache_protocol::time::UnixTime;
 use rondache_system::{clock, disk};
 use serde::{Deserialize, Serialize};
 
@@ -59,8 +60,9 @@ pub struct SavedCluster {
 pub struct SavedMember {
     /// The info that the member has announced.
     pub info: MemberInfo,
-    /// When the node was last known to be a member (Unix time in ms).
-    pub seen_ms: u64,
+    /// When the node was last known to be a member.
+    #[serde(rename = "seen_ms")]
+    pub seen_at: UnixTime,
 }
 
 /// Why a file cannot be used.
@@ -108,7 +110,7 @@ impl SavedCluster {
     }
 
     /// Updates the members from the view, and keeps former members for a while.
-    pub fn update_members(&mut self, view: &View, me: &MemberInfo, now_ms: u64) {
+    pub fn update_members(&mut self, view: &View, me: &MemberInfo, now: UnixTime) {
         // A member at this node's own address is an earlier run of this node.
         let others = view.members.values().filter(|member| member.info.addrs.bus != me.addrs.bus);
         // Two processes cannot have the same address, so only the latest of several members at one address is kept.
@@ -118,17 +120,15 @@ impl SavedCluster {
             match members.iter_mut().find(|known| place(known)) {
                 Some(known) if known.info.identity > other.info.identity => {}
                 Some(known) => known.info = other.info.clone(),
-                None => members.push(SavedMember { info: other.info.clone(), seen_ms: now_ms }),
+                None => members.push(SavedMember { info: other.info.clone(), seen_at: now }),
             }
         }
 
         // A former member stays if this node has moved to its address. Without any, the node would start alone.
         let is_taken = |place: SocketAddr| members.iter().any(|member| member.info.addrs.bus == place);
         let mut former = std::mem::take(&mut self.members);
-        former.retain(|old| {
-            !is_taken(old.info.addrs.bus) && now_ms.saturating_sub(old.seen_ms) < FORMER_MEMBER_RETENTION_MS
-        });
-        former.sort_by_key(|old| std::cmp::Reverse(old.seen_ms));
+        former.retain(|old| !is_taken(old.info.addrs.bus) && now.ms_since(old.seen_at) < FORMER_MEMBER_RETENTION_MS);
+        former.sort_by_key(|old| std::cmp::Reverse(old.seen_at));
         former.truncate(FORMER_MEMBERS_MAX);
 
         // Mark a member that was forgotten after `forget-after` as having left, as `rondache forget` does. Otherwise it
@@ -179,7 +179,7 @@ pub async fn keep_file_updated(
             net.update_own_info(move |me| me.dir_id = dir_id).await;
         }
 
-        saved.update_members(&view, &me, clock::unix_ms());
+        saved.update_members(&view, &me, clock::unix_time());
         let infos: Vec<MemberInfo> = saved.members.iter().map(|member| member.info.clone()).collect();
         if written.as_ref() != Some(&infos) {
             let saved = saved.clone();
@@ -279,7 +279,8 @@ mod tests {
             hash_seed: u64::MAX,
             whole_databases: WholeDatabases::ALL_BUT_DB_0,
         };
-        let members = members.iter().map(|id| SavedMember { info: info(*id, 1), seen_ms: 5 }).collect();
+        let members =
+            members.iter().map(|id| SavedMember { info: info(*id, 1), seen_at: UnixTime::from_ms(5) }).collect();
         SavedCluster { name: "shop".to_owned(), facts, dir_id: Some(1), members, obstacles: Vec::new() }
     }
 
@@ -322,7 +323,11 @@ mod tests {
     #[test]
     fn member_is_kept_if_this_node_has_moved_to_its_address() {
         let mut saved = saved(&[2]);
-        saved.update_members(&view(&[2]), &MemberInfo { addrs: info(2, 1).addrs, ..info(1, 1) }, 100);
+        saved.update_members(
+            &view(&[2]),
+            &MemberInfo { addrs: info(2, 1).addrs, ..info(1, 1) },
+            UnixTime::from_ms(100),
+        );
         assert_eq!(ids(&saved), [2]);
     }
 
@@ -330,11 +335,11 @@ mod tests {
     fn former_members_are_kept_for_a_day() {
         let mut saved = saved(&[2, 3]);
         let me = info(1, 1);
-        saved.update_members(&view(&[1, 2, 4]), &me, 100);
+        saved.update_members(&view(&[1, 2, 4]), &me, UnixTime::from_ms(100));
         assert_eq!(ids(&saved), [2, 4, 3]);
-        saved.update_members(&view(&[1]), &me, 5 + FORMER_MEMBER_RETENTION_MS);
+        saved.update_members(&view(&[1]), &me, UnixTime::from_ms(5 + FORMER_MEMBER_RETENTION_MS));
         assert_eq!(ids(&saved), [2, 4]);
-        saved.update_members(&view(&[1]), &me, 100 + FORMER_MEMBER_RETENTION_MS);
+        saved.update_members(&view(&[1]), &me, UnixTime::from_ms(100 + FORMER_MEMBER_RETENTION_MS));
         assert_eq!(ids(&saved), [0_u128; 0]);
     }
 }

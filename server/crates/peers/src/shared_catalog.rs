@@ -8,7 +8,10 @@ use std::{
 use parking_lot::{Condvar, Mutex};
 use rondache_cluster::member::View;
 use rondache_config::settings::{Settings, SettingsCell};
-use rondache_protocol::bus::identity::{ClusterId, Identity};
+use rondache_protocol::{
+    bus::identity::{ClusterId, Identity},
+    time::BootTime,
+};
 use rondache_system::clock;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
@@ -73,10 +76,10 @@ struct State {
     unsent: BTreeMap<ItemKey, Change>,
     /// Libraries and scripts that have not been applied yet. Bound: one entry per item.
     code: BTreeSet<ItemKey>,
-    /// When each live member was first seen, by the boot clock. `library_changed_ms` has the times of recent library
+    /// When each live member was first seen. `library_changed_at` has the times of recent library
     /// changes.
-    first_seen_ms: BTreeMap<Identity, u64>,
-    library_changed_ms: BTreeMap<ItemKey, u64>,
+    first_seen_at: BTreeMap<Identity, BootTime>,
+    library_changed_at: BTreeMap<ItemKey, BootTime>,
     /// Incremented each time a command needs the catalog synced with a quorum. `sent_round` is the latest number for
     /// which the members were asked.
     round: u64,
@@ -100,8 +103,8 @@ impl SharedCatalog {
             catalog,
             unsent: BTreeMap::new(),
             code: BTreeSet::new(),
-            first_seen_ms: BTreeMap::new(),
-            library_changed_ms: BTreeMap::new(),
+            first_seen_at: BTreeMap::new(),
+            library_changed_at: BTreeMap::new(),
             round: 0,
             sent_round: 0,
             answers: BTreeMap::new(),
@@ -135,14 +138,14 @@ impl SharedCatalog {
     pub fn on_cluster_entered(&self, cluster: ClusterId, is_founder: bool, cell: &SettingsCell) {
         let mut state = self.state.lock();
         state.is_founder = is_founder;
-        let items = state.catalog.on_cluster_entered(cluster, is_founder, clock::unix_ms());
+        let items = state.catalog.on_cluster_entered(cluster, is_founder, clock::unix_time());
         self.apply(&mut state, items, cell);
     }
 
     /// Adopts a reloaded configuration.
     pub fn reconfigure(&self, configured: &Settings, cell: &SettingsCell) {
         let mut state = self.state.lock();
-        let items = state.catalog.reconfigure(configured, clock::unix_ms());
+        let items = state.catalog.reconfigure(configured, clock::unix_time());
         self.apply(&mut state, items, cell);
     }
 
@@ -150,7 +153,7 @@ impl SharedCatalog {
     /// are already applied here.
     pub fn record_and_broadcast(&self, items: &[ItemKey], cell: &SettingsCell) {
         let mut state = self.state.lock();
-        let changes = state.catalog.record_current_values(&cell.load(), items, clock::unix_ms());
+        let changes = state.catalog.record_current_values(&cell.load(), items, clock::unix_time());
         self.queue_for_broadcast(&mut state, changes);
     }
 
@@ -161,9 +164,9 @@ impl SharedCatalog {
         let value = text.map(latin1_to_string);
         if item.0 == Kind::Library || state.catalog.get(&item) != value.as_deref() {
             if item.0 == Kind::Library && state.live > 1 {
-                state.library_changed_ms.insert(item.clone(), clock::boot_ms());
+                state.library_changed_at.insert(item.clone(), clock::boot_time());
             }
-            state.catalog.set(item, value, clock::unix_ms());
+            state.catalog.set(item, value, clock::unix_time());
             self.has_changed.notify_one();
         }
     }
@@ -200,10 +203,10 @@ impl SharedCatalog {
         }
 
         let is_oldest = view.has_quorum() && view.oldest().is_some_and(|oldest| oldest.info.identity == me);
-        let mut changes = if is_oldest { state.catalog.compact_tombstones(clock::unix_ms()) } else { Vec::new() };
+        let mut changes = if is_oldest { state.catalog.compact_tombstones(clock::unix_time()) } else { Vec::new() };
         if !state.missed_stop.is_empty() {
             let value = serde_json::to_string(&state.all_missed_stop()).ok();
-            changes.push(state.catalog.set(missed_stop_key(), value, clock::unix_ms()));
+            changes.push(state.catalog.set(missed_stop_key(), value, clock::unix_time()));
             state.missed_stop.clear();
         }
 
@@ -273,8 +276,8 @@ impl SharedCatalog {
         state.live = view.live().count();
         state.version_max_of_half = version::highest_version_supported_by_half(view);
         state.answers.retain(|member, _| view.is_alive(member));
-        let met = |member| (member, state.first_seen_ms.get(&member).copied().unwrap_or_else(clock::boot_ms));
-        state.first_seen_ms = view.live().map(|member| met(member.info.identity)).collect();
+        let met = |member| (member, state.first_seen_at.get(&member).copied().unwrap_or_else(clock::boot_time));
+        state.first_seen_at = view.live().map(|member| met(member.info.identity)).collect();
         self.has_answers.notify_all();
     }
 
@@ -293,10 +296,12 @@ impl SharedCatalog {
                 Vec::new()
             }
             CatalogMessage::Compare { digest, round } => {
-                state.library_changed_ms.retain(|_, changed_ms| clock::boot_ms() < *changed_ms + LIBRARY_SYNC_DELAY_MS);
-                let first_seen_ms = state.first_seen_ms.get(&from).copied().unwrap_or(u64::MAX);
+                state
+                    .library_changed_at
+                    .retain(|_, changed_at| clock::boot_time() < *changed_at + LIBRARY_SYNC_DELAY_MS);
+                let first_seen_at = state.first_seen_at.get(&from).copied().unwrap_or(BootTime::MAX);
                 let is_sent = |change: &&Change| {
-                    state.library_changed_ms.get(&change.item).is_none_or(|at_ms| *at_ms < first_seen_ms)
+                    state.library_changed_at.get(&change.item).is_none_or(|time| *time < first_seen_at)
                 };
 
                 let differs = state.catalog.is_initialized() && digest != state.catalog.digest();
@@ -316,8 +321,12 @@ impl SharedCatalog {
     pub fn raise_version_if_due(&self, view: &View, cell: &SettingsCell) {
         let state = &mut *self.state.lock();
         let settings = cell.load();
-        let due =
-            state.rise.due_version(settings.cluster.version, view, settings.cluster.upgrade_delay_ms, clock::boot_ms());
+        let due = state.rise.due_version(
+            settings.cluster.version,
+            view,
+            settings.cluster.upgrade_delay_ms,
+            clock::boot_time(),
+        );
         if let Some(version) = due.filter(|_| state.catalog.is_initialized()) {
             tracing::info!(
                 "all members speak cluster version {version}, so it applies from now on; no node can go back"
@@ -340,12 +349,12 @@ impl SharedCatalog {
 
         let has_heard_all = others.len() + 1 >= view.quorum_population();
         let mut changes =
-            if has_heard_all { state.catalog.apply_agreed_config(&others, clock::unix_ms()) } else { Vec::new() };
+            if has_heard_all { state.catalog.apply_agreed_config(&others, clock::unix_time()) } else { Vec::new() };
 
         // Reset nothing just after a member has left. It may only be restarting, and still configure the item.
         let mut left = view.members.values().filter(|member| !member.may_serve() && member.info.is_leaving);
         if has_heard_all && left.all(|member| view.live().any(|live| live.info.replaces(&member.info))) {
-            changes.extend(state.catalog.reset_unconfigured_items(&others, clock::unix_ms()));
+            changes.extend(state.catalog.reset_unconfigured_items(&others, clock::unix_time()));
         }
 
         if !changes.is_empty() {

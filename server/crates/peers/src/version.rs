@@ -8,7 +8,7 @@
 //! effect, that the release before cannot read.
 
 use rondache_cluster::member::View;
-use rondache_protocol::bus::identity::Identity;
+use rondache_protocol::{bus::identity::Identity, time::BootTime};
 
 /// The version of a cluster whose catalog names none.
 pub const FIRST_VERSION: u16 = 3;
@@ -48,29 +48,35 @@ const FREEZE_DETECTION_GAP_MS: u64 = 5_000;
 pub(super) struct UpgradeTimer {
     /// The members at the last check, if all were alive and supported a higher version.
     members: Vec<Identity>,
-    /// The time of the last check. `since_ms`: since when all `members` have been alive without interruption.
-    checked_ms: u64,
-    since_ms: u64,
+    /// The time of the last check. `since`: since when all `members` have been alive without interruption.
+    checked_at: BootTime,
+    since: BootTime,
 }
 
 impl UpgradeTimer {
     /// Returns the version to which the cluster must rise now, if any: one that all members have supported for
-    /// `delay_ms` (the setting `upgrade-delay`). `now_ms` is a monotonic time.
+    /// `delay_ms` (the setting `upgrade-delay`).
     ///
     /// The delay restarts whenever a member is down, because that member may be rolling back to the previous release.
-    pub(super) fn due_version(&mut self, version: u16, view: &View, delay_ms: Option<u64>, now_ms: u64) -> Option<u16> {
+    pub(super) fn due_version(
+        &mut self,
+        version: u16,
+        view: &View,
+        delay_ms: Option<u64>,
+        now: BootTime,
+    ) -> Option<u16> {
         let before = std::mem::take(&mut self.members);
         let common = view.live().map(|member| member.info.protocol.1).min().filter(|common| *common > version)?;
         if view.quorum_population() > view.live().count() || view.live().any(|member| member.info.is_leaving) {
             return None;
         }
         let have_stayed = !before.is_empty() && before.iter().all(|member| view.is_alive(member));
-        if !have_stayed || now_ms - self.checked_ms > FREEZE_DETECTION_GAP_MS {
-            self.since_ms = now_ms;
+        if !have_stayed || now - self.checked_at > FREEZE_DETECTION_GAP_MS {
+            self.since = now;
         }
         self.members = view.live().map(|member| member.info.identity).collect();
-        self.checked_ms = now_ms;
-        (now_ms - self.since_ms >= delay_ms?).then_some(common)
+        self.checked_at = now;
+        (now - self.since >= delay_ms?).then_some(common)
     }
 }
 
@@ -112,8 +118,8 @@ mod tests {
         let mut held = UpgradeTimer::default();
         seconds.into_iter().find(|second| {
             let view = view(members_at(*second));
-            assert_eq!(held.due_version(1, &view, None, second * 1000), None);
-            rise.due_version(1, &view, Some(10_000), second * 1000) == Some(2)
+            assert_eq!(held.due_version(1, &view, None, BootTime::from_ms(second * 1000)), None);
+            rise.due_version(1, &view, Some(10_000), BootTime::from_ms(second * 1000)) == Some(2)
         })
     }
 

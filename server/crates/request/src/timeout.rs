@@ -6,6 +6,7 @@ use rondache_common::number;
 use rondache_protocol::{
     command::{CommandSpec, TimeoutArg},
     resp::writer::ReplyWriter,
+    time::UnixTime,
 };
 
 use crate::{
@@ -20,7 +21,7 @@ const NEGATIVE_TIMEOUT: CommandError = CommandError::coded("ERR timeout is negat
 ///
 /// # Errors
 /// It is not a number, negative, or too large for a deadline.
-pub fn parse_seconds_timeout_ms(args: &Args<'_>, index: usize, now_ms: u64) -> Result<Option<u64>, CommandError> {
+pub fn parse_seconds_timeout_ms(args: &Args<'_>, index: usize, now: UnixTime) -> Result<Option<u64>, CommandError> {
     let seconds =
         number::parse_f64(args.get(index)).ok_or(CommandError::coded("ERR timeout is not a float or out of range"))?;
     let timeout_ms = (seconds * 1000.0).ceil();
@@ -31,21 +32,21 @@ pub fn parse_seconds_timeout_ms(args: &Args<'_>, index: usize, now_ms: u64) -> R
         return Err(NEGATIVE_TIMEOUT);
     }
     // In range by the checks above. A fraction of a millisecond is rounded up.
-    checked_timeout_ms(timeout_ms as u64, now_ms)
+    checked_timeout_ms(timeout_ms as u64, now)
 }
 
 /// Parses a blocking command's timeout that is given in whole milliseconds. `None`: wait for ever.
 ///
 /// # Errors
 /// It is not an integer, negative, or too large for a deadline.
-pub fn parse_integer_timeout_ms(args: &Args<'_>, index: usize, now_ms: u64) -> Result<Option<u64>, CommandError> {
+pub fn parse_integer_timeout_ms(args: &Args<'_>, index: usize, now: UnixTime) -> Result<Option<u64>, CommandError> {
     let timeout_ms =
         args.integer(index).map_err(|_| CommandError::coded("ERR timeout is not an integer or out of range"))?;
-    checked_timeout_ms(u64::try_from(timeout_ms).map_err(|_| NEGATIVE_TIMEOUT)?, now_ms)
+    checked_timeout_ms(u64::try_from(timeout_ms).map_err(|_| NEGATIVE_TIMEOUT)?, now)
 }
 
-fn checked_timeout_ms(timeout_ms: u64, now_ms: u64) -> Result<Option<u64>, CommandError> {
-    if timeout_ms.checked_add(now_ms).is_none_or(|deadline_ms| deadline_ms > i64::MAX as u64) {
+fn checked_timeout_ms(timeout_ms: u64, now: UnixTime) -> Result<Option<u64>, CommandError> {
+    if now.saturating_add(timeout_ms) > UnixTime::SIGNED_MAX {
         return Err(OUT_OF_RANGE);
     }
     Ok((timeout_ms > 0).then_some(timeout_ms))
@@ -61,8 +62,8 @@ pub fn may_block(spec: &CommandSpec, args: &Args<'_>) -> bool {
 pub fn timeout(spec: &CommandSpec, args: &Args<'_>) -> Option<Duration> {
     let index = spec.timeout_index(args.len(), |index| args.get(index))?;
     let timeout_ms = match spec.timeout {
-        TimeoutArg::Seconds(_) => parse_seconds_timeout_ms(args, index, 0),
-        _ => parse_integer_timeout_ms(args, index, 0),
+        TimeoutArg::Seconds(_) => parse_seconds_timeout_ms(args, index, UnixTime::ZERO),
+        _ => parse_integer_timeout_ms(args, index, UnixTime::ZERO),
     };
     timeout_ms.ok()?.map(Duration::from_millis)
 }
@@ -119,10 +120,10 @@ mod tests {
     use super::*;
     use crate::args::OwnedArgs;
 
-    const NOW_MS: u64 = 1_700_000_000_000;
+    const NOW: UnixTime = UnixTime::from_ms(1_700_000_000_000);
 
     fn parse(text: &str) -> Result<Option<u64>, String> {
-        parse_seconds_timeout_ms(&OwnedArgs::from_parts([text]).as_args(), 0, NOW_MS).map_err(|error| error.to_string())
+        parse_seconds_timeout_ms(&OwnedArgs::from_parts([text]).as_args(), 0, NOW).map_err(|error| error.to_string())
     }
 
     #[test]
@@ -149,7 +150,7 @@ mod tests {
 
     #[test]
     fn whole_timeouts_have_their_own_text() {
-        let parse = |text| parse_integer_timeout_ms(&OwnedArgs::from_parts([text]).as_args(), 0, NOW_MS);
+        let parse = |text| parse_integer_timeout_ms(&OwnedArgs::from_parts([text]).as_args(), 0, NOW);
         assert_eq!((parse("0"), parse("20")), (Ok(None), Ok(Some(20))));
         assert_eq!(parse("-1"), Err(NEGATIVE_TIMEOUT));
         assert_eq!(parse("9223372036854775807"), Err(OUT_OF_RANGE));

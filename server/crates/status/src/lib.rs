@@ -11,6 +11,7 @@ use rondache_cluster::member::{Addrs, NamedAddr, WEIGHT_ONE};
 use rondache_protocol::{
     bus::{hello::VERSIONS, identity::Identity},
     slot::SLOTS,
+    time::UnixTime,
 };
 use serde::{Deserialize, Serialize};
 
@@ -280,7 +281,8 @@ pub struct LinkStatus {
     /// Whether this node opened the connection.
     pub is_outgoing: bool,
     /// When the other member was first seen (Unix time in ms).
-    pub since_ms: u64,
+    #[serde(rename = "since_ms")]
+    pub since: UnixTime,
     /// Bytes that wait to be sent.
     pub waiting_bytes: u64,
 }
@@ -516,7 +518,8 @@ pub struct MemberReport {
     /// Whether the member's change lists are incomplete. A merge of two clusters needs them to find outdated keys.
     pub has_dropped_changes: bool,
     /// The member's clock (Unix time in ms).
-    pub now_ms: u64,
+    #[serde(rename = "now_ms")]
+    pub now: UnixTime,
     /// The member's recent traffic.
     pub pulse: RecentTraffic,
 }

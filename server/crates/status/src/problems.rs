@@ -2,6 +2,7 @@
 
 pub use rondache_advice::AdvisedCommand;
 use rondache_common::sizes::human_size;
+use rondache_protocol::time::UnixTime;
 use serde::{Deserialize, Serialize};
 
 use crate::{ClusterStatus, MemberState, MemberStatus};
@@ -44,15 +45,15 @@ pub enum DataLossKind {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DataLossCounts {
     counts: [u64; 7],
-    /// The Unix time of the latest loss. 0: there was none.
-    pub last_ms: u64,
+    /// The time of the latest loss. 0: there was none.
+    pub last_at: UnixTime,
 }
 
 impl DataLossCounts {
-    /// Counts a loss at the Unix time `now_ms`.
-    pub fn add(&mut self, kind: DataLossKind, count: u64, now_ms: u64) {
+    /// Counts a loss at `now`.
+    pub fn add(&mut self, kind: DataLossKind, count: u64, now: UnixTime) {
         self.counts[kind as usize] += count;
-        self.last_ms = now_ms;
+        self.last_at = now;
     }
 
     pub(super) fn of(self, kind: DataLossKind) -> u64 {

@@ -2,6 +2,7 @@
 
 use rondache_advice::NodeObservation;
 use rondache_common::sample::{Expirations, Family, HotKey};
+use rondache_protocol::time::UnixTime;
 use serde::{Deserialize, Serialize};
 
 use super::problems::Problem;
@@ -101,8 +102,9 @@ impl RuleCounts {
 /// An entry of the slow log, without values.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlowCommand {
-    /// When the command ran (Unix time).
-    pub at_ms: u64,
+    /// When the command ran.
+    #[serde(rename = "at_ms")]
+    pub time: UnixTime,
     /// How long the command took.
     pub duration_us: u64,
     /// The command, as the console shows it.

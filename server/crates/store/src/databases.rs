@@ -2,12 +2,15 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use rondache_protocol::bus::changes::{ALL_DATABASES, FULL_FLUSH_HASH, Kind};
+use rondache_protocol::{
+    bus::changes::{ALL_DATABASES, FULL_FLUSH_HASH, Kind},
+    time::UnixTime,
+};
 
 use super::{
     DATABASES, SHARDS,
     entry::EntryBox,
-    keyspace::{Keyspace, shielded::removal_time_ms},
+    keyspace::{Keyspace, shielded::removal_time},
     replicate::{ShardSlots, append_flush, changes::ChangeEntry, content::DroppedKeys},
     shard::{Db, Shard},
     shield::{load::WrappingTime, rules::Rules},
@@ -159,7 +162,7 @@ impl Keyspace<'_> {
     /// a removed key, invalidates client-side caches, and has clients that are blocked on such a key checked again.
     pub fn flush(&mut self, db: Option<usize>, mask: &mut SlotMask) -> Flushed {
         let mut dropped = DroppedKeys::default();
-        let now_ms = self.now_ms();
+        let now = self.now();
         let has_lag = self.options.rules.is_some_and(Rules::has_lag);
         let evictor = &self.store().evictor;
         let compaction = &self.store().compaction;
@@ -170,7 +173,7 @@ impl Keyspace<'_> {
         // so the flush is replicated like any other command. That also keeps it in order within a transaction.
         let is_whole = db.is_some_and(|db| self.store().database(db).whole_slot().is_some());
         let limits = self.store().changes();
-        let at_ms = self.change_time_ms();
+        let changed_at = self.change_time();
         let is_listed = self.records_effects();
 
         self.for_each_shard_of_db(db, |shard_index, shard| {
@@ -183,7 +186,7 @@ impl Keyspace<'_> {
             }
 
             if has_lag || shard.loads.is_some() {
-                shard.loads.get_or_insert_default().note_flush(WrappingTime::from_unix_ms(now_ms));
+                shard.loads.get_or_insert_default().note_flush(WrappingTime::from_unix(now));
             }
             for index in db.map_or(0..shard.db_count(), |db| db..db + 1) {
                 invalidate_watches(shard, |shard, of, key| {
@@ -206,14 +209,14 @@ impl Keyspace<'_> {
                     let seq = shard.position(slot).seq + 1;
                     let db = db.map_or(ALL_DATABASES, |db| db as u8);
                     shard.add_to_change_list(
-                        ChangeEntry { hash: FULL_FLUSH_HASH, seq, at_ms, slot, db, kind: Kind::Flush },
+                        ChangeEntry { hash: FULL_FLUSH_HASH, seq, changed_at, slot, db, kind: Kind::Flush },
                         limits,
                     );
                 }
             }
 
             if !is_whole {
-                append_flush(shard, (shard_index, slots), db, now_ms, &mut wakes);
+                append_flush(shard, (shard_index, slots), db, now, &mut wakes);
             }
         });
 
@@ -237,8 +240,8 @@ impl Keyspace<'_> {
 
         self.hold_all();
         self.store().snapshot.abort();
-        let now_ms = self.now_ms();
-        [a, b].into_iter().for_each(|db| self.store().invalidated.add(db, b"", now_ms));
+        let now = self.now();
+        [a, b].into_iter().for_each(|db| self.store().invalidated.add(db, b"", now));
 
         self.notify_watchers_and_waiters([a, b], has_entry);
         if self.store().database(a) == self.store().database(b) {
@@ -248,7 +251,7 @@ impl Keyspace<'_> {
         }
 
         let rules = self.options.rules;
-        self.notify_watchers_and_waiters([a, b], |shard, db, key| has_unexpired_key(shard, db, key, rules, now_ms));
+        self.notify_watchers_and_waiters([a, b], |shard, db, key| has_unexpired_key(shard, db, key, rules, now));
         self.counts.changes += 1;
         if self.interest.is_tracking() {
             self.observer.on_all_invalidated(self.command_context.client_id, None);
@@ -298,9 +301,9 @@ fn has_entry(shard: &Shard, db: usize, key: &[u8]) -> bool {
 }
 
 /// Whether a key is in a database of this shard and has not expired.
-fn has_unexpired_key(shard: &Shard, db: usize, key: &[u8], rules: Option<&Rules>, now_ms: u64) -> bool {
+fn has_unexpired_key(shard: &Shard, db: usize, key: &[u8], rules: Option<&Rules>, now: UnixTime) -> bool {
     let entry = shard.db(db).and_then(|content| content.get(key));
-    entry.is_some_and(|entry| removal_time_ms(rules, db, entry).is_none_or(|end_ms| end_ms > now_ms))
+    entry.is_some_and(|entry| removal_time(rules, db, entry).is_none_or(|end| end > now))
 }
 
 impl Shard {
@@ -335,14 +338,18 @@ mod tests {
     };
 
     fn keyspace(store: &Store) -> Keyspace<'_> {
-        Keyspace::new(store, &NoObserver, CommandContext { touch: true, ..CommandContext::background_at(1000) })
+        Keyspace::new(
+            store,
+            &NoObserver,
+            CommandContext { touch: true, ..CommandContext::background_at(UnixTime::from_ms(1000)) },
+        )
     }
 
     fn put(ks: &mut Keyspace<'_>, db: usize, name: &str) {
         ks.command_context.db = db;
         let key = ks.key(name.as_bytes());
         ks.hold_shard(key.shard());
-        ks.put_string(&key, name.as_bytes(), Ttl::At(5000));
+        ks.put_string(&key, name.as_bytes(), Ttl::At(UnixTime::from_ms(5000)));
         ks.release();
     }
 

@@ -36,6 +36,7 @@ use std::{
 };
 
 use bitflags::bitflags;
+use rondache_protocol::time::UnixTime;
 
 use crate::{
     compressed::{COMPRESSED_LEN_MAX, Compressed, Dictionary},
@@ -128,51 +129,51 @@ pub struct EntryRef<'a> {
 impl EntryBox {
     /// Builds an entry. `access` is the 24-bit access clock.
     #[inline]
-    pub(crate) fn new(key: &[u8], payload: Payload<'_>, deadline_ms: Option<u64>, access: u32) -> Self {
+    pub(crate) fn new(key: &[u8], payload: Payload<'_>, deadline: Option<UnixTime>, access: u32) -> Self {
         #[cfg(feature = "testing")]
         if let Payload::Bytes(bytes) = payload
             && let Some((dictionary, form)) = crate::compressed::compress_for_test(bytes)
         {
             let payload = Payload::Compressed(Compressed { dictionary, form: &form });
-            return Self::build(key, payload, None, deadline_ms, access);
+            return Self::build(key, payload, None, deadline, access);
         }
         match payload {
-            Payload::Object(object) => Self::of_object(key, object, deadline_ms, access),
-            payload => Self::new_split_if_smaller(key, payload, deadline_ms, access),
+            Payload::Object(object) => Self::of_object(key, object, deadline, access),
+            payload => Self::new_split_if_smaller(key, payload, deadline, access),
         }
     }
 
     /// Builds an entry for a collection. A small collection is serialised into the entry itself ("flat").
-    pub(crate) fn of_object(key: &[u8], mut object: Object, deadline_ms: Option<u64>, access: u32) -> Self {
+    pub(crate) fn of_object(key: &[u8], mut object: Object, deadline: Option<UnixTime>, access: u32) -> Self {
         let Some(mut form) = object.flatten() else {
             Buffer::replenish_thread_spare();
-            return Self::build(key, Payload::Object(object), None, deadline_ms, access);
+            return Self::build(key, Payload::Object(object), None, deadline, access);
         };
-        Self::new(key, Payload::Bytes(form.finish(0)), deadline_ms, access).with_shape(Some(form.shape))
+        Self::new(key, Payload::Bytes(form.finish(0)), deadline, access).with_shape(Some(form.shape))
     }
 
     #[inline]
-    fn new_split_if_smaller(key: &[u8], payload: Payload<'_>, deadline_ms: Option<u64>, access: u32) -> Self {
+    fn new_split_if_smaller(key: &[u8], payload: Payload<'_>, deadline: Option<UnixTime>, access: u32) -> Self {
         if let Payload::Bytes(bytes) = payload
             && bytes.len() <= EMBEDDED_LEN_MAX
         {
-            let fixed_len = payload_offset(layout_flags(key, deadline_ms)) + key.len();
+            let fixed_len = payload_offset(layout_flags(key, deadline)) + key.len();
             if let Some(len) = value_split_point(fixed_len, bytes.len()) {
                 let (embedded, rest) = bytes.split_at(len);
-                return Self::build(key, Payload::Bytes(embedded), Some(rest.into()), deadline_ms, access);
+                return Self::build(key, Payload::Bytes(embedded), Some(rest.into()), deadline, access);
             }
         }
-        Self::build(key, payload, None, deadline_ms, access)
+        Self::build(key, payload, None, deadline, access)
     }
 
     /// Builds an entry whose value, if embedded, is in one block, so that it can be changed in place.
-    pub(crate) fn new_unsplit(key: &[u8], payload: Payload<'_>, deadline_ms: Option<u64>, access: u32) -> Self {
-        Self::build(key, payload, None, deadline_ms, access)
+    pub(crate) fn new_unsplit(key: &[u8], payload: Payload<'_>, deadline: Option<UnixTime>, access: u32) -> Self {
+        Self::build(key, payload, None, deadline, access)
     }
 
     /// Builds an entry with the key and metadata of `old`, and with another encoding of its value.
     pub(crate) fn with_metadata_of(old: EntryRef<'_>, payload: Payload<'_>) -> Self {
-        Self::new(old.key(), payload, old.deadline_ms(), old.access_clock()).with_marks(old.marks())
+        Self::new(old.key(), payload, old.deadline(), old.access_clock()).with_marks(old.marks())
     }
 
     /// Builds an entry with the key and metadata of `old`, and with `compressed` as its string or hash.
@@ -275,7 +276,7 @@ impl EntryBox {
     pub(crate) fn into_contiguous(self) -> Self {
         let view = self.as_ref();
         let value = view.value().as_bytes().unwrap_or_default();
-        Self::new_unsplit(view.key(), Payload::Bytes(&value), view.deadline_ms(), view.access_clock())
+        Self::new_unsplit(view.key(), Payload::Bytes(&value), view.deadline(), view.access_clock())
             .with_marks(view.marks())
     }
 
@@ -285,13 +286,19 @@ impl EntryBox {
         self
     }
 
-    fn build(key: &[u8], payload: Payload<'_>, rest: Option<ValueTail>, deadline_ms: Option<u64>, access: u32) -> Self {
+    fn build(
+        key: &[u8],
+        payload: Payload<'_>,
+        rest: Option<ValueTail>,
+        deadline: Option<UnixTime>,
+        access: u32,
+    ) -> Self {
         let (kind, payload_len, value_len) = match &payload {
             Payload::Bytes(bytes) if rest.is_some() => (KIND_SPLIT, size_of::<ValueTail>(), bytes.len()),
             Payload::Bytes(bytes) if bytes.len() <= EMBEDDED_LEN_MAX => (KIND_EMBEDDED, 0, bytes.len()),
             Payload::Bytes(bytes) => {
                 let string = Arc::new(LongString::copy_from_slice(bytes));
-                return Self::build(key, Payload::Shared(string), None, deadline_ms, access);
+                return Self::build(key, Payload::Shared(string), None, deadline, access);
             }
             Payload::Shared(_) => (KIND_SHARED, size_of::<SharedString>(), 0),
             Payload::Object(_) => (KIND_OBJECT, size_of::<Object>(), 0),
@@ -301,7 +308,7 @@ impl EntryBox {
             }
         };
 
-        let flags = kind | layout_flags(key, deadline_ms);
+        let flags = kind | layout_flags(key, deadline);
         let long_key = flags & LONG_KEY != 0;
         let size = round_up(payload_offset(flags) + payload_len + key.len() + value_len);
 
@@ -316,8 +323,8 @@ impl EntryBox {
             base.add(4).write(short_key_len);
             base.add(SHAPE_OFFSET).cast::<Option<FlatEncoding>>().write(None);
             base.add(6).cast::<u16>().write(value_len as u16);
-            if let Some(deadline_ms) = deadline_ms {
-                base.add(HEADER_LEN).cast::<u64>().write(deadline_ms);
+            if let Some(deadline) = deadline {
+                base.add(HEADER_LEN).cast::<u64>().write(deadline.as_ms());
             }
             if long_key {
                 base.add(payload_offset(flags) - 8).cast::<u64>().write(key.len() as u64);
@@ -462,12 +469,12 @@ impl EntryBox {
     }
 
     /// Changes the deadline in place. Returns `false` if a deadline would be added or removed, which needs a new block.
-    pub(crate) fn set_deadline_in_place(&mut self, deadline_ms: Option<u64>) -> bool {
-        match (self.as_ref().flags() & HAS_DEADLINE != 0, deadline_ms) {
+    pub(crate) fn set_deadline_in_place(&mut self, deadline: Option<UnixTime>) -> bool {
+        match (self.as_ref().flags() & HAS_DEADLINE != 0, deadline) {
             (false, None) => true,
-            (true, Some(deadline_ms)) => {
+            (true, Some(deadline)) => {
                 // SAFETY: the flag says that the deadline's 8 bytes follow the header.
-                unsafe { self.0.as_ptr().add(HEADER_LEN).cast::<u64>().write(deadline_ms) };
+                unsafe { self.0.as_ptr().add(HEADER_LEN).cast::<u64>().write(deadline.as_ms()) };
                 true
             }
             _ => false,
@@ -475,7 +482,7 @@ impl EntryBox {
     }
 
     /// Moves key and value to a new block, with or without a deadline, and optionally with another key.
-    pub(crate) fn rebuild(self, key: Option<&[u8]>, deadline_ms: Option<u64>) -> Self {
+    pub(crate) fn rebuild(self, key: Option<&[u8]>, deadline: Option<UnixTime>) -> Self {
         let view = self.as_ref();
         let access = view.access_clock();
         let is_raw = view.is_raw();
@@ -485,16 +492,16 @@ impl EntryBox {
 
         let built = match view.stored_representation() {
             Value::String(StringRef::Whole(bytes)) if is_raw => {
-                Self::new_unsplit(key, Payload::Bytes(bytes), deadline_ms, access)
+                Self::new_unsplit(key, Payload::Bytes(bytes), deadline, access)
             }
-            Value::String(StringRef::Whole(bytes)) => Self::new(key, Payload::Bytes(bytes), deadline_ms, access),
+            Value::String(StringRef::Whole(bytes)) => Self::new(key, Payload::Bytes(bytes), deadline, access),
             Value::String(string @ StringRef::Split(..)) => {
                 let mut bytes = Buffer::take_spare_or_allocate(string.len());
                 string.append_to(&mut bytes);
-                Self::new(key, Payload::Bytes(&bytes), deadline_ms, access)
+                Self::new(key, Payload::Bytes(&bytes), deadline, access)
             }
             Value::String(StringRef::Compressed(compressed)) => {
-                Self::new(key, Payload::Compressed(compressed), deadline_ms, access)
+                Self::new(key, Payload::Compressed(compressed), deadline, access)
             }
             _ => {
                 let key = key.to_vec();
@@ -502,7 +509,7 @@ impl EntryBox {
                     OwnedValue::String(string) => Payload::Shared(string),
                     OwnedValue::Object(object) => Payload::Object(object),
                 };
-                Self::build(&key, payload, None, deadline_ms, access)
+                Self::build(&key, payload, None, deadline, access)
             }
         };
 
@@ -737,14 +744,14 @@ impl<'a> EntryRef<'a> {
         }
     }
 
-    /// When the key expires (Unix time in ms).
+    /// When the key expires.
     #[inline]
-    pub fn deadline_ms(self) -> Option<u64> {
+    pub fn deadline(self) -> Option<UnixTime> {
         if self.flags() & HAS_DEADLINE == 0 {
             return None;
         }
         // SAFETY: the flag says that the deadline follows the header.
-        Some(unsafe { self.block.as_ptr().add(HEADER_LEN).cast::<u64>().read() })
+        Some(UnixTime::from_ms(unsafe { self.block.as_ptr().add(HEADER_LEN).cast::<u64>().read() }))
     }
 
     /// The 24-bit access clock. Depending on the eviction policy it holds seconds for LRU, or minutes and a counter for
@@ -835,7 +842,7 @@ impl<'a> EntryRef<'a> {
             let block_len = payload_offset(self.flags()) + size_of::<Object>() + self.key().len();
             return round_up(block_len) + round_up(compressed.len() - TRAILER_LEN);
         }
-        EntryBox::new_split_if_smaller(self.key(), Payload::Bytes(&vec![0; compressed.len()]), self.deadline_ms(), 0)
+        EntryBox::new_split_if_smaller(self.key(), Payload::Bytes(&vec![0; compressed.len()]), self.deadline(), 0)
             .as_ref()
             .memory_usage()
     }
@@ -843,8 +850,8 @@ impl<'a> EntryRef<'a> {
 
 /// The header flags that say which optional fields a block has: the deadline, and the length of a long key.
 #[inline]
-fn layout_flags(key: &[u8], deadline_ms: Option<u64>) -> u32 {
-    let deadline = if deadline_ms.is_some() { HAS_DEADLINE } else { 0 };
+fn layout_flags(key: &[u8], deadline: Option<UnixTime>) -> u32 {
+    let deadline = if deadline.is_some() { HAS_DEADLINE } else { 0 };
     deadline | if key.len() > usize::from(u8::MAX) { LONG_KEY } else { 0 }
 }
 
@@ -1056,40 +1063,44 @@ impl<'a> Value<'a> {
 mod tests {
     use super::*;
 
+    const fn at_ms(ms: u64) -> UnixTime {
+        UnixTime::from_ms(ms)
+    }
+
     #[test]
     fn a_short_string_is_read_back_from_one_block() {
         let entry = EntryBox::new(b"key", Payload::Bytes(b"value"), None, 7);
         let view = entry.as_ref();
         assert_eq!(view.key(), b"key");
         assert_eq!(view.value().as_bytes().as_deref(), Some(&b"value"[..]));
-        assert_eq!((view.deadline_ms(), view.access_clock(), view.block_size()), (None, 7, 16));
+        assert_eq!((view.deadline(), view.access_clock(), view.block_size()), (None, 7, 16));
     }
 
     #[test]
     fn typical_entry_with_a_ttl_has_the_same_block_size() {
         let size =
             |deadline| EntryBox::new(&[b'k'; 16], Payload::Bytes(&[b'v'; 64]), deadline, 0).as_ref().block_size();
-        assert_eq!((size(None), size(Some(1))), (96, 96));
+        assert_eq!((size(None), size(Some(at_ms(1)))), (96, 96));
     }
 
     #[test]
     fn rebuild_keeps_long_keys_and_values() {
         let key = vec![b'k'; 70_000];
         let value = vec![b'v'; EMBEDDED_LEN_MAX + 1];
-        let entry = EntryBox::new(&key, Payload::Bytes(&value), None, 0).rebuild(None, Some(99));
+        let entry = EntryBox::new(&key, Payload::Bytes(&value), None, 0).rebuild(None, Some(at_ms(99)));
         let view = entry.as_ref();
         assert!(matches!(view.value(), Value::String(StringRef::Long(_))));
         assert_eq!((view.key(), view.value().as_bytes().as_deref()), (&key[..], Some(&value[..])));
-        assert_eq!(view.deadline_ms(), Some(99));
+        assert_eq!(view.deadline(), Some(at_ms(99)));
     }
 
     #[test]
     fn strings_waste_little_memory() {
         let bytes: Vec<u8> = (0..=255).cycle().take(EMBEDDED_LEN_MAX + 1).collect();
-        for (key_len, deadline_ms) in [(3, None), (16, None), (16, Some(1)), (200, None)] {
+        for (key_len, deadline) in [(3, None), (16, None), (16, Some(at_ms(1))), (200, None)] {
             for len in (0..1_100).chain((1_100..=EMBEDDED_LEN_MAX).step_by(23)) {
                 let value = &bytes[..len];
-                let mut entry = EntryBox::new(&vec![b'k'; key_len], Payload::Bytes(value), deadline_ms, 0);
+                let mut entry = EntryBox::new(&vec![b'k'; key_len], Payload::Bytes(value), deadline, 0);
                 let view = entry.as_ref();
                 let data = key_len + len;
                 assert!(view.memory_usage() <= data + data / 20 + 48, "{} for {key_len} + {len}", view.memory_usage());
@@ -1098,7 +1109,7 @@ mod tests {
                 if matches!(view.value(), Value::String(StringRef::Split(..))) {
                     let other = bytes[1..=len].to_vec();
                     assert!(entry.overwrite(&other) && !entry.overwrite(&other[1..]));
-                    let rebuilt = entry.rebuild(Some(b"other"), Some(7));
+                    let rebuilt = entry.rebuild(Some(b"other"), Some(at_ms(7)));
                     assert_eq!(rebuilt.as_ref().key(), b"other");
                     assert_eq!(rebuilt.as_ref().value().as_bytes().as_deref(), Some(&other[..]));
                 }
@@ -1120,7 +1131,7 @@ mod tests {
     fn marks_stay_with_the_value_when_its_block_changes() {
         for len in [10, 2_500] {
             let entry = EntryBox::new(b"k", Payload::Bytes(&vec![b'v'; len]), None, 9).with_marks(Marks::IN_DOUBT);
-            let entry = entry.rebuild(None, Some(5)).into_contiguous();
+            let entry = entry.rebuild(None, Some(at_ms(5))).into_contiguous();
             let copy = EntryBox::new(b"k", Payload::Bytes(b"v"), None, 0);
             copy.as_ref().restore_access_and_marks(entry.as_ref().packed_access_and_marks());
             assert_eq!((copy.as_ref().marks(), copy.as_ref().access_clock()), (Marks::IN_DOUBT, 9));
@@ -1133,10 +1144,10 @@ mod tests {
 
     #[test]
     fn changing_the_access_clock_keeps_the_flags() {
-        let entry = EntryBox::new(b"k", Payload::Bytes(b"v"), Some(5), 0);
+        let entry = EntryBox::new(b"k", Payload::Bytes(b"v"), Some(at_ms(5)), 0);
         entry.as_ref().mark_raw();
         entry.as_ref().set_access_clock(ACCESS_MAX);
         let view = entry.as_ref();
-        assert_eq!((view.access_clock(), view.is_raw(), view.deadline_ms()), (ACCESS_MAX, true, Some(5)));
+        assert_eq!((view.access_clock(), view.is_raw(), view.deadline()), (ACCESS_MAX, true, Some(at_ms(5))));
     }
 }

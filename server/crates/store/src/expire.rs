@@ -14,12 +14,14 @@
 
 use std::{mem::replace, sync::Arc};
 
+use rondache_protocol::time::UnixTime;
+
 use super::{
     SHARDS,
     key::Key,
     keyspace::{
         ExpiryRole, Keyspace,
-        shielded::{due_time_ms, removal_time_ms},
+        shielded::{due_time, removal_time},
     },
     object::{CollectionType, Object},
     observer::EventClass,
@@ -69,8 +71,8 @@ pub struct Sweeper {
     chunks: usize,
     /// The expired keys of a chunk: their concatenated names, and their lengths.
     due: (Vec<u8>, Vec<usize>),
-    /// When the last round that trims has begun (Unix time in ms), and whether that is the present round.
-    trimmed_ms: u64,
+    /// When the last round that trims has begun, and whether that is the present round.
+    trimmed_at: UnixTime,
     is_trimming: bool,
 }
 
@@ -78,8 +80,8 @@ impl Sweeper {
     /// Sweeps one chunk. `ks` has no locked shard, before and after.
     pub fn step(&mut self, ks: &mut Keyspace<'_>) -> SweepResult {
         if (self.shard, self.chunks) == (0, 0) {
-            self.is_trimming = ks.now_ms().abs_diff(self.trimmed_ms) >= TRIM_INTERVAL_MS;
-            self.trimmed_ms = if self.is_trimming { ks.now_ms() } else { self.trimmed_ms };
+            self.is_trimming = ks.now().abs_diff(self.trimmed_at) >= TRIM_INTERVAL_MS;
+            self.trimmed_at = if self.is_trimming { ks.now() } else { self.trimmed_at };
         }
 
         // Skip a locked shard, so that a long command does not delay the sweep of the other shards.
@@ -96,10 +98,10 @@ impl Sweeper {
     }
 
     fn sweep_shard(&mut self, ks: &mut Keyspace<'_>) -> SweepResult {
-        let now_ms = ks.now_ms();
+        let now = ks.now();
         let mut swept = SweepResult::default();
         let loads = &mut ks.shard_mut(self.shard).loads;
-        if loads.as_mut().is_some_and(|loads| loads.clean_if_due(WrappingTime::from_unix_ms(now_ms))) {
+        if loads.as_mut().is_some_and(|loads| loads.clean_if_due(WrappingTime::from_unix(now))) {
             *loads = None;
         }
         let retention = ks.options.retention;
@@ -119,9 +121,9 @@ impl Sweeper {
             let shard = ks.shard(self.shard);
             let soon = shard
                 .db(db)
-                .filter(|db| db.needs_sweep(now_ms + EXPIRES_SOON_MS, lookahead_ms) && !shard.owned_slots().is_empty());
+                .filter(|db| db.needs_sweep(now + EXPIRES_SOON_MS, lookahead_ms) && !shard.owned_slots().is_empty());
             swept.expires_soon |= soon.is_some();
-            if !soon.is_some_and(|db| db.needs_sweep(now_ms, lookahead_ms)) {
+            if !soon.is_some_and(|db| db.needs_sweep(now, lookahead_ms)) {
                 continue;
             }
             if swept.visited > 0 {
@@ -131,14 +133,14 @@ impl Sweeper {
             ks.command_context.db = db;
             self.sweep_keys(ks, db, &mut swept);
             self.sweep_fields(ks, db, &mut swept);
-            swept.has_more = ks.shard(self.shard).db(db).is_some_and(|db| db.needs_sweep(now_ms, lookahead_ms));
+            swept.has_more = ks.shard(self.shard).db(db).is_some_and(|db| db.needs_sweep(now, lookahead_ms));
         }
         swept
     }
 
     /// Examines some buckets of a table with expired keys.
     fn sweep_keys(&mut self, ks: &mut Keyspace<'_>, db: usize, swept: &mut SweepResult) {
-        let now_ms = ks.now_ms();
+        let now = ks.now();
         let (due, due_lens) = &mut self.due;
         due.clear();
         due_lens.clear();
@@ -148,17 +150,18 @@ impl Sweeper {
         let lookahead_ms = ks.sweep_lookahead_ms();
         let tracking = Some(ks.observer).filter(|_| ks.interest.is_tracking());
         let database = ks.shard_mut(self.shard).db_mut(db);
-        if !database.needs_key_sweep(now_ms, lookahead_ms) {
+        if !database.needs_key_sweep(now, lookahead_ms) {
             return;
         }
 
-        // A new sweep resets `deadline_min_ms`, which then covers only the deadlines that commands set meanwhile. The
+        // A new sweep resets `deadline_min`, which then covers only the deadlines that commands set meanwhile. The
         // sweep finds the earliest of the other deadlines, and merges it in when it ends.
         let mut sweep = database.sweep.take().unwrap_or_else(|| ExpirySweepProgress {
             position: 0,
-            remaining_deadline_min_ms: u64::MAX,
-            from_ms: replace(&mut database.deadline_min_ms, u64::MAX).min(replace(&mut database.revisit_ms, u64::MAX)),
-            previous_ms: replace(&mut database.swept_ms, now_ms),
+            remaining_deadline_min: UnixTime::MAX,
+            from: replace(&mut database.deadline_min, UnixTime::MAX)
+                .min(replace(&mut database.revisit_at, UnixTime::MAX)),
+            previous_at: replace(&mut database.swept_at, now),
         });
 
         let mut next = Some(sweep.position);
@@ -170,24 +173,24 @@ impl Sweeper {
                     return;
                 }
 
-                let has_expired = entry.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= now_ms);
-                match if has_expired { removal_time_ms(rules, db, entry) } else { entry.deadline_ms() } {
-                    Some(deadline_ms) if deadline_ms <= now_ms => {
+                let has_expired = entry.deadline().is_some_and(|deadline| deadline <= now);
+                match if has_expired { removal_time(rules, db, entry) } else { entry.deadline() } {
+                    Some(deadline) if deadline <= now => {
                         due.extend_from_slice(entry.key());
                         due_lens.push(entry.key().len());
                     }
-                    Some(deadline_ms) => {
-                        let mut needs_reload = has_expired && entry.deadline_ms() >= Some(sweep.from_ms);
+                    Some(deadline) => {
+                        let mut needs_reload = has_expired && entry.deadline() >= Some(sweep.from);
 
-                        if deadline_ms > now_ms + lookahead_ms {
-                            sweep.remaining_deadline_min_ms = sweep.remaining_deadline_min_ms.min(deadline_ms);
+                        if deadline > now + lookahead_ms {
+                            sweep.remaining_deadline_min = sweep.remaining_deadline_min.min(deadline);
                         } else {
                             let hash = database.table.hash(entry.key());
-                            let due_ms = rules.and_then(|rules| due_time_ms(rules, db, entry, hash));
-                            let coming_ms = due_ms.filter(|due_ms| *due_ms > database.swept_ms);
+                            let due_at = rules.and_then(|rules| due_time(rules, db, entry, hash));
+                            let coming = due_at.filter(|due_at| *due_at > database.swept_at);
 
-                            needs_reload |= coming_ms.is_none() && due_ms > Some(sweep.previous_ms);
-                            database.revisit_ms = database.revisit_ms.min(coming_ms.unwrap_or(deadline_ms));
+                            needs_reload |= coming.is_none() && due_at > Some(sweep.previous_at);
+                            database.revisit_at = database.revisit_at.min(coming.unwrap_or(deadline));
                         }
 
                         if let Some(observer) = tracking.filter(|_| needs_reload) {
@@ -218,7 +221,7 @@ impl Sweeper {
                 database.sweep = Some(sweep);
             }
             None => {
-                database.deadline_min_ms = database.deadline_min_ms.min(sweep.remaining_deadline_min_ms);
+                database.deadline_min = database.deadline_min.min(sweep.remaining_deadline_min);
                 database.table.shrink_if_sparse();
             }
         }
@@ -226,30 +229,30 @@ impl Sweeper {
 
     /// Removes expired fields of some hashes.
     fn sweep_fields(&mut self, ks: &mut Keyspace<'_>, db: usize, swept: &mut SweepResult) {
-        let now_ms = ks.now_ms();
+        let now = ks.now();
         let owned = ks.shard(self.shard).owned_slots();
         let database = ks.database();
         let Some(noted) = &mut ks.shard_mut(self.shard).db_mut(db).field_deadlines else { return };
-        if noted.min_ms > now_ms {
+        if noted.earliest > now {
             return;
         }
         if database.whole_slot().is_some() && !owned.has_key(database, b"") {
-            noted.min_ms = u64::MAX;
+            noted.earliest = UnixTime::MAX;
             return;
         }
 
-        let later = (now_ms + 1, Arc::default());
+        let later = (now + 1, Arc::default());
         let due = noted.by_time.range(..&later).map(|(_, key)| key).filter(|key| owned.has_key(database, key));
         let due: Vec<Arc<[u8]>> = due.take(HASHES_PER_CHUNK_MAX).cloned().collect();
         if due.len() < HASHES_PER_CHUNK_MAX {
-            noted.min_ms = noted.by_time.range(later..).next().map_or(u64::MAX, |(deadline_ms, _)| *deadline_ms);
+            noted.earliest = noted.by_time.range(later..).next().map_or(UnixTime::MAX, |(deadline, _)| *deadline);
         }
 
         for bytes in due {
             swept.visited += 1;
             let key = ks.key(&bytes);
-            let now_ms = ks.now_ms();
-            swept.expired += ks.expire_fields(&key, |hash| hash.take_expired(now_ms, CHUNK_FIELDS_PER_HASH_MAX));
+            let now = ks.now();
+            swept.expired += ks.expire_fields(&key, |hash| hash.take_expired(now, CHUNK_FIELDS_PER_HASH_MAX));
         }
     }
 }
@@ -269,8 +272,8 @@ impl Keyspace<'_> {
         let Some(Object::Hash(hash)) = object else { return 0 };
 
         let fields = take(hash);
-        if let Some(deadline_ms) = hash.earliest_deadline() {
-            self.note_field_deadline(key, deadline_ms);
+        if let Some(deadline) = hash.earliest_deadline() {
+            self.note_field_deadline(key, deadline);
         }
         if fields.is_empty() {
             return 0;
@@ -306,14 +309,18 @@ mod tests {
         types::limits::EncodingLimits,
     };
 
-    fn keyspace(store: &Store, now_ms: u64) -> Keyspace<'_> {
-        Keyspace::new(store, &NoObserver, CommandContext { touch: true, ..CommandContext::background_at(now_ms) })
+    const fn at_ms(ms: u64) -> UnixTime {
+        UnixTime::from_ms(ms)
     }
 
-    fn put(ks: &mut Keyspace<'_>, name: &str, deadline_ms: u64) {
+    fn keyspace(store: &Store, now: UnixTime) -> Keyspace<'_> {
+        Keyspace::new(store, &NoObserver, CommandContext { touch: true, ..CommandContext::background_at(now) })
+    }
+
+    fn put(ks: &mut Keyspace<'_>, name: &str, deadline: UnixTime) {
         let key = ks.key(name.as_bytes());
         ks.hold_shard(key.shard());
-        ks.put_string(&key, b"v", Ttl::At(deadline_ms));
+        ks.put_string(&key, b"v", Ttl::At(deadline));
         ks.release();
     }
 
@@ -332,20 +339,20 @@ mod tests {
     #[test]
     fn round_removes_exactly_the_expired_keys() {
         let store = Store::new(3);
-        let mut ks = keyspace(&store, 1000);
+        let mut ks = keyspace(&store, at_ms(1000));
         for index in 0..5000_u64 {
-            put(&mut ks, &format!("{{tag}}{index}"), 2000 + index % 2);
-            put(&mut ks, &format!("key{index}"), 2000 + index % 2);
+            put(&mut ks, &format!("{{tag}}{index}"), at_ms(2000 + index % 2));
+            put(&mut ks, &format!("key{index}"), at_ms(2000 + index % 2));
         }
 
         let mut sweeper = Sweeper::default();
         assert_eq!(sweep_all_shards(&mut sweeper, &mut ks), (0, 0));
 
-        ks.command_context.now_ms = 2000;
+        ks.command_context.now = at_ms(2000);
         assert_eq!(sweep_all_shards(&mut sweeper, &mut ks).1, 5000);
         assert_eq!(sweep_all_shards(&mut sweeper, &mut ks), (0, 0), "the bounds are exact again");
 
-        ks.command_context.now_ms = 2001;
+        ks.command_context.now = at_ms(2001);
         assert_eq!(sweep_all_shards(&mut sweeper, &mut ks).1, 5000);
         assert!(ks.is_empty());
 
@@ -356,15 +363,15 @@ mod tests {
     #[test]
     fn deadline_that_is_set_during_a_sweep_is_not_missed() {
         let store = Store::new(3);
-        let mut ks = keyspace(&store, 1000);
-        (0..3000).for_each(|index| put(&mut ks, &format!("{{tag}}{index}"), 2000));
-        ks.command_context.now_ms = 2000;
+        let mut ks = keyspace(&store, at_ms(1000));
+        (0..3000).for_each(|index| put(&mut ks, &format!("{{tag}}{index}"), at_ms(2000)));
+        ks.command_context.now = at_ms(2000);
         let mut sweeper = Sweeper { shard: ks.key(b"{tag}").shard(), ..Sweeper::default() };
         assert!(sweeper.step(&mut ks).has_more);
-        (0..50).for_each(|index| put(&mut ks, &format!("{{tag}}late{index}"), 2500));
+        (0..50).for_each(|index| put(&mut ks, &format!("{{tag}}late{index}"), at_ms(2500)));
         sweep_all_shards(&mut sweeper, &mut ks);
         assert_eq!(ks.len(), 50);
-        ks.command_context.now_ms = 2500;
+        ks.command_context.now = at_ms(2500);
         sweep_all_shards(&mut sweeper, &mut ks);
         assert!(ks.is_empty());
     }
@@ -372,14 +379,14 @@ mod tests {
     #[test]
     fn expired_fields_are_removed_and_empty_hashes_deleted() {
         let store = Store::new(3);
-        let mut ks = keyspace(&store, 1000);
+        let mut ks = keyspace(&store, at_ms(1000));
         let key = ks.key(b"h");
 
         let mut hash = Hash::default();
         let limits = EncodingLimits::default();
-        for (field, deadline_ms) in [(b"a", 1500), (b"b", 1600)] {
-            hash.insert(field, b"v", 1000, &limits);
-            hash.set_deadline(field, deadline_ms, 1000);
+        for (field, deadline) in [(b"a", at_ms(1500)), (b"b", at_ms(1600))] {
+            hash.insert(field, b"v", at_ms(1000), &limits);
+            hash.set_deadline(field, deadline, at_ms(1000));
         }
 
         ks.hold_shard(key.shard());
@@ -387,11 +394,11 @@ mod tests {
         ks.release();
 
         let mut sweeper = Sweeper::default();
-        ks.command_context.now_ms = 1500;
+        ks.command_context.now = at_ms(1500);
         assert_eq!(sweep_all_shards(&mut sweeper, &mut ks).1, 1);
         assert_eq!(ks.len(), 1);
 
-        ks.command_context.now_ms = 1600;
+        ks.command_context.now = at_ms(1600);
         assert_eq!(sweep_all_shards(&mut sweeper, &mut ks).1, 1);
         assert!(ks.is_empty());
     }
@@ -399,9 +406,9 @@ mod tests {
     #[test]
     fn replica_does_not_expire_keys() {
         let store = Store::new(3);
-        let mut ks = keyspace(&store, 1000);
-        put(&mut ks, "a", 1001);
-        ks.command_context.now_ms = 2000;
+        let mut ks = keyspace(&store, at_ms(1000));
+        put(&mut ks, "a", at_ms(1001));
+        ks.command_context.now = at_ms(2000);
         ks.command_context.role = ExpiryRole::Replica;
         sweep_all_shards(&mut Sweeper::default(), &mut ks);
         assert_eq!(ks.len(), 1);

@@ -308,6 +308,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use proptest::prelude::*;
+    use rondache_protocol::time::UnixTime;
 
     use super::*;
     use crate::{
@@ -317,7 +318,11 @@ mod tests {
     };
 
     fn keyspace(store: &Store) -> Keyspace<'_> {
-        Keyspace::new(store, &NoObserver, CommandContext { touch: true, ..CommandContext::background_at(1000) })
+        Keyspace::new(
+            store,
+            &NoObserver,
+            CommandContext { touch: true, ..CommandContext::background_at(UnixTime::from_ms(1000)) },
+        )
     }
 
     fn put(ks: &mut Keyspace<'_>, name: &str, ttl: Ttl) {
@@ -408,10 +413,10 @@ mod tests {
     fn scan_skips_and_deletes_expired_keys() {
         let store = Store::new(7);
         let mut ks = keyspace(&store);
-        put(&mut ks, "stays", Ttl::At(1001));
-        ks.command_context.now_ms = 10;
-        put(&mut ks, "goes", Ttl::At(1000));
-        ks.command_context.now_ms = 1000;
+        put(&mut ks, "stays", Ttl::At(UnixTime::from_ms(1001)));
+        ks.command_context.now = UnixTime::from_ms(10);
+        put(&mut ks, "goes", Ttl::At(UnixTime::from_ms(1000)));
+        ks.command_context.now = UnixTime::from_ms(1000);
         let mut seen = Vec::new();
         ks.for_each_entry(|entry| seen.push(entry.key().to_vec()));
         assert_eq!((seen, ks.len()), (vec![b"stays".to_vec()], 1));
@@ -423,10 +428,10 @@ mod tests {
         let mut ks = keyspace(&store);
         let mut rng = fastrand::Rng::with_seed(1);
         assert_eq!(ks.random_key(&mut rng), None);
-        ks.command_context.now_ms = 10;
-        (0..500).for_each(|index| put(&mut ks, &key_name(index), Ttl::At(1000)));
+        ks.command_context.now = UnixTime::from_ms(10);
+        (0..500).for_each(|index| put(&mut ks, &key_name(index), Ttl::At(UnixTime::from_ms(1000))));
         put(&mut ks, "one", Ttl::Clear);
-        ks.command_context.now_ms = 1000;
+        ks.command_context.now = UnixTime::from_ms(1000);
         assert_eq!(ks.random_key(&mut rng), Some(b"one".to_vec()));
     }
 

@@ -6,7 +6,10 @@ use std::{
 };
 
 use parking_lot::{Mutex, MutexGuard};
-use rondache_protocol::slot::{Database, WholeDatabases};
+use rondache_protocol::{
+    slot::{Database, WholeDatabases},
+    time::UnixTime,
+};
 
 use super::{
     SLOTS_PER_SHARD,
@@ -29,9 +32,9 @@ pub struct Db {
     pub table: Table,
     /// Keys with a deadline.
     pub(crate) volatile: usize,
-    /// A lower bound of the deadlines in this table (Unix time in ms), which lets the expiry sweep skip the table.
-    /// It leaves out the keys that `revisit_ms` covers. `u64::MAX` if there are none.
-    pub(crate) deadline_min_ms: u64,
+    /// A lower bound of the deadlines in this table, which lets the expiry sweep skip the table.
+    /// It leaves out the keys that `revisit_at` covers. `UnixTime::MAX` if there are none.
+    pub(crate) deadline_min: UnixTime,
     /// The progress of the expiry sweep in this table. `None` if no sweep is running.
     pub(crate) sweep: Option<ExpirySweepProgress>,
     /// Hashes whose fields have deadlines, if there are any.
@@ -41,9 +44,9 @@ pub struct Db {
     /// The database, which determines how keys map to slots.
     pub(crate) database: Database,
     /// When the first of the keys that the last sweep has seen in its lookahead becomes due or expires.
-    pub(crate) revisit_ms: u64,
+    pub(crate) revisit_at: UnixTime,
     /// When the last sweep began.
-    pub(crate) swept_ms: u64,
+    pub(crate) swept_at: UnixTime,
 }
 
 /// The progress of an unfinished expiry sweep. It is stored in the `Db`, so that SWAPDB moves it with the keys.
@@ -52,12 +55,12 @@ pub(crate) struct ExpirySweepProgress {
     /// The next position to examine.
     pub(crate) position: u32,
     /// The earliest deadline among the keys that this sweep has examined and not removed.
-    pub(crate) remaining_deadline_min_ms: u64,
+    pub(crate) remaining_deadline_min: UnixTime,
     /// The table's lower bound when this sweep began. An earlier sweep has already seen the keys that expired
     /// before this time.
-    pub(crate) from_ms: u64,
+    pub(crate) from: UnixTime,
     /// When the previous sweep began. It has reported the keys that were due by then.
-    pub(crate) previous_ms: u64,
+    pub(crate) previous_at: UnixTime,
 }
 
 /// The hashes of one table that have fields with a deadline.
@@ -65,13 +68,13 @@ pub(crate) struct ExpirySweepProgress {
 /// Bound: one entry per such hash. The entry is removed with its key.
 #[derive(Debug)]
 pub(crate) struct FieldDeadlines {
-    /// For each hash a lower bound of its fields' deadlines (Unix time in ms).
-    pub(crate) by_key: BTreeMap<Arc<[u8]>, u64>,
+    /// For each hash a lower bound of its fields' deadlines.
+    pub(crate) by_key: BTreeMap<Arc<[u8]>, UnixTime>,
     /// The entries of `by_key`, ordered by time. Both are trees, because a whole database can have too many hashes for
     /// a linear search or a rehash.
-    pub(crate) by_time: BTreeSet<(u64, Arc<[u8]>)>,
+    pub(crate) by_time: BTreeSet<(UnixTime, Arc<[u8]>)>,
     /// A lower bound of all values in `by_key`.
-    pub(crate) min_ms: u64,
+    pub(crate) earliest: UnixTime,
 }
 
 impl Db {
@@ -92,9 +95,9 @@ impl Db {
             table: Table::new(seed, stagger, database.whole_slot().is_some()),
             database,
             volatile: 0,
-            deadline_min_ms: u64::MAX,
-            revisit_ms: u64::MAX,
-            swept_ms: 0,
+            deadline_min: UnixTime::MAX,
+            revisit_at: UnixTime::MAX,
+            swept_at: UnixTime::ZERO,
             sweep: None,
             field_deadlines: None,
             slot_keys: [0; SLOTS_PER_SHARD],
@@ -117,80 +120,79 @@ impl Db {
     /// Adds an entry that was taken out of a table. Its key must belong to this shard, and must not exist.
     pub(crate) fn insert_moved_entry(&mut self, entry: EntryBox, evictor: &Evictor) {
         let key = entry.as_ref().key();
-        let deadline_ms = entry.as_ref().deadline_ms();
+        let deadline = entry.as_ref().deadline();
         if let Value::Object(Object::Hash(fields)) = entry.as_ref().value()
-            && let Some(field_deadline_ms) = fields.earliest_deadline()
+            && let Some(field_deadline) = fields.earliest_deadline()
         {
-            self.note_field_deadline(key, field_deadline_ms);
+            self.note_field_deadline(key, field_deadline);
         }
 
         let hash = self.table.hash(key);
         let slot = self.database.slot_of(key);
-        self.track_deadline_change(None, deadline_ms);
+        self.track_deadline_change(None, deadline);
         *self.slot_key_count_mut(slot) += 1;
 
         let shard = usize::from(slot) % super::SHARDS;
-        let meta = if evictor.is_on() { evictor.admit(shard, hash, deadline_ms.is_some()) } else { 0 };
+        let meta = if evictor.is_on() { evictor.admit(shard, hash, deadline.is_some()) } else { 0 };
         self.table.insert(hash, entry, meta);
     }
 
-    pub(crate) fn track_deadline_change(&mut self, old: Option<u64>, new: Option<u64>) {
+    pub(crate) fn track_deadline_change(&mut self, old: Option<UnixTime>, new: Option<UnixTime>) {
         if old.is_some() {
             self.volatile -= 1;
         }
-        if let Some(deadline_ms) = new {
+        if let Some(deadline) = new {
             self.volatile += 1;
-            self.deadline_min_ms = self.deadline_min_ms.min(deadline_ms);
+            self.deadline_min = self.deadline_min.min(deadline);
         }
     }
 
-    /// Records that a field of the hash at `key` expires at `deadline_ms`.
-    pub(crate) fn note_field_deadline(&mut self, key: &[u8], deadline_ms: u64) {
+    /// Records that a field of the hash at `key` expires at `deadline`.
+    pub(crate) fn note_field_deadline(&mut self, key: &[u8], deadline: UnixTime) {
         let noted = self.field_deadlines.get_or_insert_with(|| {
-            Box::new(FieldDeadlines { by_key: BTreeMap::new(), by_time: BTreeSet::new(), min_ms: u64::MAX })
+            Box::new(FieldDeadlines { by_key: BTreeMap::new(), by_time: BTreeSet::new(), earliest: UnixTime::MAX })
         });
-        noted.min_ms = noted.min_ms.min(deadline_ms);
+        noted.earliest = noted.earliest.min(deadline);
 
         let key = match noted.by_key.get_key_value(key) {
-            Some((_, earliest_ms)) if *earliest_ms <= deadline_ms => return,
-            Some((key, earliest_ms)) => {
-                noted.by_time.remove(&(*earliest_ms, key.clone()));
+            Some((_, earliest)) if *earliest <= deadline => return,
+            Some((key, earliest)) => {
+                noted.by_time.remove(&(*earliest, key.clone()));
                 key.clone()
             }
             None => Arc::from(key),
         };
-        noted.by_time.insert((deadline_ms, key.clone()));
-        noted.by_key.insert(key, deadline_ms);
+        noted.by_time.insert((deadline, key.clone()));
+        noted.by_key.insert(key, deadline);
     }
 
     /// Removes the field deadlines of a key that was deleted or replaced.
     #[inline]
     pub(crate) fn forget_field_deadlines(&mut self, key: &[u8]) {
         if let Some(noted) = &mut self.field_deadlines
-            && let Some((key, deadline_ms)) = noted.by_key.remove_entry(key)
+            && let Some((key, deadline)) = noted.by_key.remove_entry(key)
         {
-            noted.by_time.remove(&(deadline_ms, key));
+            noted.by_time.remove(&(deadline, key));
             if noted.by_key.is_empty() {
                 self.field_deadlines = None;
             }
         }
     }
 
-    /// Whether a key or a hash field of this table needs the sweep at `now_ms`.
-    pub(crate) fn needs_sweep(&self, now_ms: u64, lookahead_ms: u64) -> bool {
-        self.needs_key_sweep(now_ms, lookahead_ms)
-            || self.field_deadlines.as_ref().is_some_and(|noted| noted.min_ms <= now_ms)
+    /// Whether a key or a hash field of this table needs the sweep at `now`.
+    pub(crate) fn needs_sweep(&self, now: UnixTime, lookahead_ms: u64) -> bool {
+        self.needs_key_sweep(now, lookahead_ms)
+            || self.field_deadlines.as_ref().is_some_and(|noted| noted.earliest <= now)
     }
 
     /// Whether a key may have expired, become due, or come within `lookahead_ms` of its deadline. Also true while a
     /// sweep is unfinished.
-    pub(crate) fn needs_key_sweep(&self, now_ms: u64, lookahead_ms: u64) -> bool {
+    pub(crate) fn needs_key_sweep(&self, now: UnixTime, lookahead_ms: u64) -> bool {
         // Without a rest, each write with a short TTL would cause a sweep.
         const REST_MS_MAX: u64 = 1000;
-        let has_rested = || now_ms.abs_diff(self.swept_ms) >= REST_MS_MAX.min(lookahead_ms / 4);
+        let has_rested = || now.abs_diff(self.swept_at) >= REST_MS_MAX.min(lookahead_ms / 4);
         let has_work = || {
-            self.deadline_min_ms.min(self.revisit_ms) <= now_ms
-                || (self.deadline_min_ms <= now_ms + lookahead_ms && has_rested())
+            self.deadline_min.min(self.revisit_at) <= now || (self.deadline_min <= now + lookahead_ms && has_rested())
         };
 
         self.sweep.is_some() || (self.volatile > 0 && has_work())
@@ -263,10 +265,10 @@ impl Shard {
     pub(crate) fn forget_deadline_bounds(&mut self) {
         for db in std::iter::once(&mut self.main).chain(self.others.iter_mut().flatten().map(|db| &mut **db)) {
             if db.volatile > 0 {
-                db.deadline_min_ms = 0;
+                db.deadline_min = UnixTime::ZERO;
             }
             if let Some(noted) = &mut db.field_deadlines {
-                noted.min_ms = 0;
+                noted.earliest = UnixTime::ZERO;
             }
         }
     }

@@ -126,7 +126,7 @@ impl Keyspace<'_> {
 
 #[cfg(test)]
 mod tests {
-    use rondache_protocol::slot::slot_of;
+    use rondache_protocol::{slot::slot_of, time::UnixTime};
 
     use super::*;
     use crate::{
@@ -138,9 +138,12 @@ mod tests {
     #[test]
     fn keys_are_found_by_their_slot() {
         let store = Store::new(1);
-        let mut ks =
-            Keyspace::new(&store, &NoObserver, CommandContext { touch: true, ..CommandContext::background_at(1000) });
-        let deadlines = [Ttl::Clear, Ttl::Clear, Ttl::At(999)];
+        let mut ks = Keyspace::new(
+            &store,
+            &NoObserver,
+            CommandContext { touch: true, ..CommandContext::background_at(UnixTime::from_ms(1000)) },
+        );
+        let deadlines = [Ttl::Clear, Ttl::Clear, Ttl::At(UnixTime::from_ms(999))];
         for (name, ttl) in ["{a}1", "{a}2", "{a}3"].iter().zip(deadlines) {
             let key = ks.key(name.as_bytes());
             ks.hold_shard(key.shard());

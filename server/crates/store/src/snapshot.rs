@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use hashbrown::HashSet;
 use parking_lot::Mutex;
+use rondache_protocol::time::UnixTime;
 
 use crate::{
     entry::{EntryBox, EntryRef, Marks},
@@ -50,8 +51,8 @@ pub(crate) struct UnsavedKeys {
     pub(crate) cursor: (usize, u32),
     /// The keys beyond the cursor that were written since the snapshot began, by [`key_fingerprint`].
     pub(crate) written: HashSet<u64>,
-    /// The format, and when the snapshot began (Unix time in ms).
-    pub(crate) format_and_time: (Format, u64),
+    /// The format, and when the snapshot began.
+    pub(crate) format_and_time: (Format, UnixTime),
     /// The tables that were flushed since the snapshot began, with their databases. The snapshot reads these tables
     /// instead of the ones that replaced them.
     pub(crate) flushed: Vec<(usize, Db)>,
@@ -70,7 +71,7 @@ pub(crate) struct UnsavedKeys {
 }
 
 impl UnsavedKeys {
-    pub(crate) fn new(slots: ShardSlots, format_and_time: (Format, u64), copied_bytes_max: usize) -> Self {
+    pub(crate) fn new(slots: ShardSlots, format_and_time: (Format, UnixTime), copied_bytes_max: usize) -> Self {
         let (cursor, written, flushed, removed, large, next_piece, pieces_ahead) = Default::default();
         Self {
             slots,
@@ -105,20 +106,20 @@ pub(crate) fn key_fingerprint(db: usize, hash: u64) -> u64 {
     hash ^ db as u64
 }
 
-/// Appends an entry in `format`, unless it had already expired when the snapshot began (`began_ms`).
+/// Appends an entry in `format`, unless it had already expired when the snapshot began (`began_at`).
 pub(crate) fn put_entry_unless_expired(
     records: &mut RecordBuffer,
     db: usize,
     entry: EntryRef<'_>,
-    (format, began_ms): (Format, u64),
+    (format, began_at): (Format, UnixTime),
 ) {
-    if entry.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= began_ms) {
+    if entry.deadline().is_some_and(|deadline| deadline <= began_at) {
         return;
     }
     if !entry.marks().is_empty() && entry.value().as_string().is_some() {
         records.push_aux(MARKS_FIELD, &[entry.marks().bits()]);
     }
-    records.push_key(db, entry.key(), entry.deadline_ms(), entry.value(), (format, began_ms));
+    records.push_key(db, entry.key(), entry.deadline(), entry.value(), (format, began_at));
 }
 
 /// Decodes the shield's flags for a key from the value of a [`MARKS_FIELD`].

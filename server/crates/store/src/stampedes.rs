@@ -5,6 +5,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use rondache_protocol::time::UnixTime;
+
 /// A stampede has at least this many loads.
 const STAMPEDE_LOADS_MIN: u8 = 4;
 /// Misses of a key at most this many seconds apart belong to one stampede. A shard tracks only one missing key
@@ -28,8 +30,8 @@ struct MissedKeyStats {
 }
 
 impl MissedKeyStats {
-    fn age_s(self, now_ms: u64) -> u16 {
-        ((now_ms / 1000) as u16).wrapping_sub(self.at_s)
+    fn age_s(self, now: UnixTime) -> u16 {
+        (now.as_secs() as u16).wrapping_sub(self.at_s)
     }
 }
 
@@ -56,22 +58,22 @@ impl LatestMiss {
 
     /// Records a miss. Returns whether the same key missed a moment ago, and was not stored since.
     #[inline]
-    pub(crate) fn note_miss(&self, hash: u64, now_ms: u64) -> bool {
+    pub(crate) fn note_miss(&self, hash: u64, now: UnixTime) -> bool {
         let known = self.get();
         let is_same = self.matches_hash(hash);
-        let is_recent = known.age_s(now_ms) <= MISS_GAP_S_MAX;
+        let is_recent = known.age_s(now) <= MISS_GAP_S_MAX;
         let is_repeated = is_same && is_recent && known.loads == 0;
         if is_same || !is_recent || known.misses <= known.loads.max(1) {
             let misses = if is_repeated { known.misses.saturating_add(1) } else { 1 };
-            self.set(MissedKeyStats { tag: hash as u32, at_s: (now_ms / 1000) as u16, misses, loads: 0 });
+            self.set(MissedKeyStats { tag: hash as u32, at_s: now.as_secs() as u16, misses, loads: 0 });
         }
         is_repeated
     }
 
     /// Records a SET of the missed key. Returns `true` once, when enough clients have loaded it to count as a stampede.
-    pub(crate) fn note_load(&self, now_ms: u64) -> bool {
+    pub(crate) fn note_load(&self, now: UnixTime) -> bool {
         let known = self.get();
-        let is_load = known.loads < known.misses && known.age_s(now_ms) <= LOAD_DURATION_S_MAX;
+        let is_load = known.loads < known.misses && known.age_s(now) <= LOAD_DURATION_S_MAX;
         self.set(MissedKeyStats { loads: known.loads + u8::from(is_load), ..known });
         is_load && known.loads + 1 == STAMPEDE_LOADS_MIN
     }

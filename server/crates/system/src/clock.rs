@@ -2,32 +2,36 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// The Unix time in ms.
-pub fn unix_ms() -> u64 {
+use rondache_protocol::time::{BootTime, UnixTime};
+
+/// The Unix time.
+pub fn unix_time() -> UnixTime {
     #[cfg(feature = "testing")]
     if let Some(times) = simulated::times() {
-        return times.unix_ms;
+        return times.unix_time;
     }
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(UnixTime::ZERO, UnixTime::from_duration)
 }
 
 /// The Unix time in µs.
 pub fn unix_us() -> u64 {
     #[cfg(feature = "testing")]
     if let Some(times) = simulated::times() {
-        return times.unix_ms * 1000;
+        return times.unix_time.as_ms() * 1000;
     }
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_micros() as u64)
 }
 
-/// Milliseconds since the machine started. This clock cannot be set, and it also counts while the machine sleeps.
-pub fn boot_ms() -> u64 {
+/// The time since the machine started. This clock cannot be set, and it also counts while the machine sleeps.
+pub fn boot_time() -> BootTime {
     #[cfg(feature = "testing")]
     if let Some(times) = simulated::times() {
-        return times.boot_ms;
+        return times.boot_time;
     }
     let now = rustix::time::clock_gettime(super::os::BOOT_CLOCK);
-    u64::try_from(now.tv_sec).unwrap_or(0) * 1000 + u64::try_from(now.tv_nsec).unwrap_or(0) / 1_000_000
+    BootTime::from_ms(
+        u64::try_from(now.tv_sec).unwrap_or(0) * 1000 + u64::try_from(now.tv_nsec).unwrap_or(0) / 1_000_000,
+    )
 }
 
 /// Nanoseconds for measuring short durations. It costs half as much as [`Instant`].
@@ -35,7 +39,7 @@ pub fn boot_ms() -> u64 {
 pub fn monotonic_ns() -> u64 {
     #[cfg(feature = "testing")]
     if let Some(times) = simulated::times() {
-        return times.boot_ms * 1_000_000;
+        return times.boot_time.as_ms() * 1_000_000;
     }
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
     now.tv_sec as u64 * 1_000_000_000 + now.tv_nsec as u64
@@ -45,7 +49,7 @@ pub fn monotonic_ns() -> u64 {
 pub fn instant() -> Instant {
     #[cfg(feature = "testing")]
     if let Some(times) = simulated::times() {
-        return simulated::instant_at(times.boot_ms);
+        return simulated::instant_at(times.boot_time);
     }
     Instant::now()
 }
@@ -66,13 +70,15 @@ pub mod simulated {
         time::{Duration, Instant},
     };
 
+    use rondache_protocol::time::{BootTime, UnixTime};
+
     /// The times that the simulated clocks show.
     #[derive(Clone, Copy, Debug)]
     pub struct Times {
         /// The Unix time.
-        pub unix_ms: u64,
+        pub unix_time: UnixTime,
         /// The time since the machine started.
-        pub boot_ms: u64,
+        pub boot_time: BootTime,
     }
 
     thread_local! {
@@ -87,9 +93,9 @@ pub mod simulated {
 
     /// Converts a simulated uptime to an `Instant`. The result is a year in the future, so it compares as later than
     /// any real `Instant`, however slowly the test runs.
-    pub fn instant_at(boot_ms: u64) -> Instant {
+    pub fn instant_at(boot_time: BootTime) -> Instant {
         static BOOT: LazyLock<Instant> = LazyLock::new(|| Instant::now() + Duration::from_hours(365 * 24));
-        *BOOT + Duration::from_millis(boot_ms)
+        *BOOT + boot_time.as_duration()
     }
 
     /// This thread's clocks. `None`: it uses those of the machine.

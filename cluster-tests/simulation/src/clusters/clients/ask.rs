@@ -10,6 +10,7 @@ use rondache_protocol::{
         value::Value,
     },
     slot::slot_of,
+    time::ComponentTime,
 };
 
 /// What one linearizability check covers: a key, a hash's field, or a pair of keys that are always changed together.
@@ -110,7 +111,7 @@ pub(in crate::clusters) struct Call {
     pub(super) asks: Vec<ClientRequest>,
     /// The host that the client is connected to.
     pub(super) host: usize,
-    pub(super) called_ms: u64,
+    pub(super) called_at: ComponentTime,
 }
 
 /// The TTLs of keys.

@@ -10,7 +10,7 @@ use rondache_cluster::simulation::is_trace_enabled;
 use rondache_config::cluster::ReadFrom;
 use rondache_linearizable::{Action, Operation, check_with_deadlines};
 use rondache_peers::routing::guard::HEARTBEAT_INTERVAL_MS;
-use rondache_protocol::resp::value::Value;
+use rondache_protocol::{resp::value::Value, time::ComponentTime};
 
 use super::{
     ask::{Call, CheckedKey, ClientRequest, Role, number_in_read_reply, parse_replies, random_slot},
@@ -36,7 +36,7 @@ pub(in crate::clusters) struct TtlWrite {
     pub(in crate::clusters) slot: u16,
     pub(in crate::clusters) value: i64,
     pub(in crate::clusters) ttl_ms: u64,
-    pub(in crate::clusters) called_ms: u64,
+    pub(in crate::clusters) called_at: ComponentTime,
 }
 
 /// An error that a client got.
@@ -44,7 +44,7 @@ pub(in crate::clusters) struct TtlWrite {
 pub(in crate::clusters) struct SeenError {
     /// The host that the client was connected to.
     pub(in crate::clusters) host: usize,
-    pub(in crate::clusters) called_ms: u64,
+    pub(in crate::clusters) called_at: ComponentTime,
     pub(in crate::clusters) reply: String,
     /// Whether the error refuses a write that has waited through a long absence of that host.
     pub(in crate::clusters) is_for_late_write: bool,
@@ -55,8 +55,8 @@ pub(in crate::clusters) struct SeenError {
 pub(in crate::clusters) struct MinorityReply {
     pub(in crate::clusters) host: usize,
     pub(in crate::clusters) ask: ClientRequest,
-    pub(in crate::clusters) called_ms: u64,
-    pub(in crate::clusters) told_ms: u64,
+    pub(in crate::clusters) called_at: ComponentTime,
+    pub(in crate::clusters) told_at: ComponentTime,
     /// The effects on keys, or the text of an error.
     pub(in crate::clusters) outcome: Result<Vec<(CheckedKey, Action)>, String>,
 }
@@ -81,7 +81,7 @@ pub(in crate::clusters) struct History {
     /// The calls whose clients have closed their connections, and so get no replies.
     pub(super) closed_calls: BTreeSet<usize>,
     /// The hosts that were frozen, and when.
-    absences: Vec<(usize, Range<u64>)>,
+    absences: Vec<(usize, Range<ComponentTime>)>,
     /// For each call that was under way when its node began a long absence: when that absence ceased to be short.
     deadlines: BTreeMap<usize, Duration>,
     /// The failovers of each slot, in ascending order of time.
@@ -131,7 +131,7 @@ impl History {
     /// Creates a call with a unique number.
     pub(super) fn new_call(&mut self, role: Role, asks: Vec<ClientRequest>, host: usize, now: Now) -> Call {
         self.calls += 1;
-        Call { client: self.calls, role, asks, host, called_ms: now.ms }
+        Call { client: self.calls, role, asks, host, called_at: now.time }
     }
 
     /// Handles the invalidations that the caching client has got. Like Lettuce, the client ignores a null.
@@ -146,36 +146,36 @@ impl History {
         }
     }
 
-    pub(in crate::clusters) fn note_absence(&mut self, host: usize, while_ms: Range<u64>) {
-        self.end_absence(host, while_ms.start);
-        self.absences.push((host, while_ms));
+    pub(in crate::clusters) fn note_absence(&mut self, host: usize, period: Range<ComponentTime>) {
+        self.end_absence(host, period.start);
+        self.absences.push((host, period));
     }
 
     /// Ends a host's absence earlier than planned.
-    pub(in crate::clusters) fn end_absence(&mut self, host: usize, now_ms: u64) {
-        if let Some((_, while_ms)) = self.absences.iter_mut().rfind(|(absent, _)| *absent == host) {
-            while_ms.end = while_ms.end.min(now_ms);
+    pub(in crate::clusters) fn end_absence(&mut self, host: usize, now: ComponentTime) {
+        if let Some((_, period)) = self.absences.iter_mut().rfind(|(absent, _)| *absent == host) {
+            period.end = period.end.min(now);
         }
     }
 
     /// The start of the first long absence of the call's node that the call has waited for.
-    fn long_absence_start_ms(&self, call: &Call) -> Option<u64> {
-        let mut absences = self.absences.iter().filter(|(host, _)| *host == call.host).map(|(_, while_ms)| while_ms);
-        absences.find(|it| call.called_ms < it.end && it.end - it.start > SHORT_ABSENCE_MS_MAX).map(|it| it.start)
+    fn long_absence_start(&self, call: &Call) -> Option<ComponentTime> {
+        let mut absences = self.absences.iter().filter(|(host, _)| *host == call.host).map(|(_, period)| period);
+        absences.find(|it| call.called_at < it.end && it.end - it.start > SHORT_ABSENCE_MS_MAX).map(|it| it.start)
     }
 
     /// Whether the call's node may count it as late. The node sees its absence only as a gap between two heartbeats.
     fn may_count_as_late(&self, call: &Call) -> bool {
-        self.absences.iter().any(|(host, while_ms)| {
-            let end_ms = while_ms.end.next_multiple_of(STEP_MS);
-            let gap_ms = end_ms - while_ms.start + HEARTBEAT_INTERVAL_MS;
-            *host == call.host && call.called_ms <= end_ms && gap_ms > SHORT_ABSENCE_MS_MAX
+        self.absences.iter().any(|(host, period)| {
+            let end = ComponentTime::from_ms(period.end.as_ms().next_multiple_of(STEP_MS));
+            let gap_ms = end - period.start + HEARTBEAT_INTERVAL_MS;
+            *host == call.host && call.called_at <= end && gap_ms > SHORT_ABSENCE_MS_MAX
         })
     }
 
     /// Whether the call was sent during a long absence of its node. Its writes must then have no effect.
     fn was_sent_to_absent_node(&self, call: &Call) -> bool {
-        self.long_absence_start_ms(call).is_some_and(|start_ms| start_ms < call.called_ms)
+        self.long_absence_start(call).is_some_and(|start| start < call.called_at)
     }
 
     /// The time after which a write must not take effect, with or without a reply.
@@ -210,13 +210,13 @@ impl History {
         };
 
         if self.cut_off.contains(&call.host) {
-            let called_ms = call.called_ms;
-            let told_ms = now.ms;
+            let called_at = call.called_at;
+            let told_at = now.time;
             self.minority_replies.push(MinorityReply {
                 host: call.host,
                 ask: ask.clone(),
-                called_ms,
-                told_ms,
+                called_at,
+                told_at,
                 outcome: outcome.clone(),
             });
         }
@@ -224,12 +224,12 @@ impl History {
         match outcome {
             Ok(actions) => {
                 let is_late = ask.is_write() && self.was_sent_to_absent_node(call);
-                assert!(!is_late, "{ask:?} of {} ms has run after an absence of host {}", call.called_ms, call.host);
+                assert!(!is_late, "{ask:?} of {} ms has run after an absence of host {}", call.called_at, call.host);
 
                 self.answered += 1;
                 match (ask, reply) {
                     (&ClientRequest::SetWithTtl(slot, value, ttl_ms), _) => {
-                        self.timed.push(TtlWrite { slot, value, ttl_ms, called_ms: call.called_ms });
+                        self.timed.push(TtlWrite { slot, value, ttl_ms, called_at: call.called_at });
                     }
                     (ClientRequest::Push(_, element), _) => _ = self.queues.pushed.insert(*element),
                     (ClientRequest::Pop(_), Value::Array(popped)) => {
@@ -253,12 +253,12 @@ impl History {
 
                 let reply = format!("{ask:?}: {}", error.trim_end());
                 if is_trace_enabled() {
-                    eprintln!("a client of host {}, from {} ms on, was answered {reply}", call.host, call.called_ms);
+                    eprintln!("a client of host {}, from {} ms on, was answered {reply}", call.host, call.called_at);
                 }
 
                 let is_refusal = error.contains("TRYAGAIN This node was paused") || error.starts_with("EXECABORT");
                 let is_for_late_write = is_refusal && ask.is_write() && self.may_count_as_late(call);
-                self.errors.push(SeenError { host: call.host, called_ms: call.called_ms, reply, is_for_late_write });
+                self.errors.push(SeenError { host: call.host, called_at: call.called_at, reply, is_for_late_write });
             }
         }
     }
@@ -270,9 +270,9 @@ impl History {
     }
 
     fn record_call_end(&mut self, call: &Call, now: Now) {
-        self.ended.insert(call.client, Duration::from_millis(now.ms));
-        if let Some(start_ms) = self.long_absence_start_ms(call) {
-            self.deadlines.insert(call.client, Duration::from_millis(start_ms + SHORT_ABSENCE_MS_MAX));
+        self.ended.insert(call.client, now.time.as_duration());
+        if let Some(start) = self.long_absence_start(call) {
+            self.deadlines.insert(call.client, (start + SHORT_ABSENCE_MS_MAX).as_duration());
         }
     }
 
@@ -293,12 +293,12 @@ impl History {
 
     /// Records a failover of a slot.
     pub(in crate::clusters) fn note_failover(&mut self, slot: u16, now: Now) {
-        self.failovers.entry(slot).or_default().push(Duration::from_millis(now.ms));
+        self.failovers.entry(slot).or_default().push(now.time.as_duration());
     }
 
     fn record_operation(&mut self, call: &Call, subject: CheckedKey, action: Action, returned: Option<Now>) {
-        let called = Duration::from_millis(call.called_ms);
-        let returned = returned.map(|now| Duration::from_millis(now.ms));
+        let called = call.called_at.as_duration();
+        let returned = returned.map(|now| now.time.as_duration());
         self.operations.entry(subject).or_default().push(Operation { client: call.client, action, called, returned });
     }
 
@@ -312,7 +312,7 @@ impl History {
         now: Now,
     ) -> Result<(), String> {
         let promise = faults.expected_guarantee(options);
-        let now = Duration::from_millis(now.ms);
+        let now = now.time.as_duration();
         // The node may have forwarded a write before its absence, and a delay after that is a documented limit.
         if faults.may_delay_remote_requests() || faults.freeze_stops_all_writes(options) {
             self.deadlines.clear();
@@ -324,7 +324,7 @@ impl History {
             let last = Operation { client: 0, action: Action::Read(value), called: now, returned: Some(now) };
             let is_read = |operation: &Operation| matches!(operation.action, Action::Read(_));
             let is_old = |write: &Operation| {
-                write.returned.is_some_and(|at| faults.was_replicated_before_faults(at.as_millis() as u64))
+                write.returned.is_some_and(|at| faults.was_replicated_before_faults(ComponentTime::from_duration(at)))
             };
 
             if promise == Guarantee::Linearizable && faults.may_isolate_replica_with_owner(options) {
@@ -442,7 +442,8 @@ fn is_current_value(
 ) -> bool {
     let counts = |write: &&Operation| {
         let is_safe = |at: Duration| {
-            !faults.may_have_lost_write(subject.slot, write.called.as_millis() as u64..=at.as_millis() as u64)
+            let written = ComponentTime::from_duration(write.called)..=ComponentTime::from_duration(at);
+            !faults.may_have_lost_write(subject.slot, written)
         };
         matches!(write.action, Action::Write(_) | Action::Delete(_) | Action::DeleteUnseen)
             && write.returned.is_some_and(is_safe)

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use rondache_protocol::resp::value::Value;
+use rondache_protocol::{resp::value::Value, time::ComponentTime};
 
 use super::{
     Application, Now, Options,
@@ -31,10 +31,10 @@ struct OriginRow {
     version: i64,
     /// When the cache acknowledged the DEL or SET for the row's last change. `None`: it is under way, or there was
     /// none.
-    written_ms: Option<u64>,
+    written_at: Option<ComponentTime>,
     loads: usize,
     /// When a reader last stored an outdated version of the row in the cache.
-    outdated_ms: u64,
+    outdated_at: ComponentTime,
 }
 
 /// The origin, and the state of the application's clients.
@@ -50,14 +50,14 @@ pub(in crate::clusters) struct LookAside {
     pub(in crate::clusters) compared: u64,
     rows: BTreeMap<u16, OriginRow>,
     /// For each client that is reading the origin: when it finishes, and the SET that it then sends.
-    loading: BTreeMap<usize, (u64, ClientRequest)>,
+    loading: BTreeMap<usize, (ComponentTime, ClientRequest)>,
 }
 
 impl Application for LookAside {
     fn next(&mut self, role: Role, random: &mut fastrand::Rng, _: &Options, host: usize, now: Now) -> Option<Call> {
         let Role::Plain(client) = role else { return None };
         let ask = match self.loading.get(&client) {
-            Some((done_ms, _)) if now.ms < *done_ms => return None,
+            Some((done_at, _)) if now.time < *done_at => return None,
             Some(_) => {
                 // Count the load as finished now, because the SET may release the lease long before its reply arrives.
                 let (_, set) = self.loading.remove(&client)?;
@@ -69,7 +69,7 @@ impl Application for LookAside {
                 let slot = random.choice(SLOTS.into_iter().skip(client).step_by(WRITERS))?;
                 let row = self.rows.entry(slot).or_default();
                 row.version += 1;
-                row.written_ms = None;
+                row.written_at = None;
                 if self.allows_concurrent_loads && random.bool() {
                     ClientRequest::Set(CheckedKey::hot(slot), row.version)
                 } else {
@@ -79,7 +79,7 @@ impl Application for LookAside {
             None => return None,
         };
 
-        Some(Call { client, role, asks: vec![ask], host, called_ms: now.ms })
+        Some(Call { client, role, asks: vec![ask], host, called_at: now.time })
     }
 
     fn take_replies(&mut self, call: &Call, replies: &[u8], now: Now) {
@@ -88,9 +88,9 @@ impl Application for LookAside {
         let slot = ask.slots()[0];
         let row = self.rows.entry(slot).or_default();
 
-        let told = || format!("{ask:?} at host {}, from {} to {} ms: {reply:?}", call.host, call.called_ms, now.ms);
+        let told = || format!("{ask:?} at host {}, from {} to {} ms: {reply:?}", call.host, call.called_at, now.time);
         assert!(reply.as_error().is_none(), "{}", told());
-        assert!(ask.is_write() || now.ms - call.called_ms <= self.read_ms_max, "too late: {}", told());
+        assert!(ask.is_write() || now.time - call.called_at <= self.read_ms_max, "too late: {}", told());
 
         match reply {
             Value::Null => {
@@ -98,20 +98,20 @@ impl Application for LookAside {
                 assert!(self.allows_concurrent_loads || row.loads <= 2, "a third load at a time: {}", told());
                 let load_ms = fastrand::u64(20..if self.allows_concurrent_loads { 3 * WAIT_MS } else { WAIT_MS / 4 });
                 self.loading
-                    .insert(call.client, (now.ms + load_ms, ClientRequest::Set(CheckedKey::hot(slot), row.version)));
+                    .insert(call.client, (now.time + load_ms, ClientRequest::Set(CheckedKey::hot(slot), row.version)));
             }
             Value::Bulk(text) => {
-                if row.written_ms.is_some_and(|written_ms| {
-                    call.called_ms > (written_ms + LEASE_MS).max(row.outdated_ms) + 2 * LEASE_MS
+                if row.written_at.is_some_and(|written_at| {
+                    call.called_at > (written_at + LEASE_MS).max(row.outdated_at) + 2 * LEASE_MS
                 }) {
-                    assert_eq!(number_of(text), row.version, "written at {:?}: {}", row.written_ms, told());
+                    assert_eq!(number_of(text), row.version, "written at {:?}: {}", row.written_at, told());
                     self.compared += 1;
                 }
             }
-            _ if call.client < WRITERS => row.written_ms = Some(now.ms),
+            _ if call.client < WRITERS => row.written_at = Some(now.time),
             _ => {
                 if *ask != ClientRequest::Set(CheckedKey::hot(slot), row.version) {
-                    row.outdated_ms = now.ms;
+                    row.outdated_at = now.time;
                 }
             }
         }

@@ -21,6 +21,7 @@ use rondache_node::{
 use rondache_protocol::{
     bus::identity::Identity,
     resp::request::{RequestLimits, RequestParser},
+    time::ComponentTime,
 };
 use rondache_system::clock;
 
@@ -80,12 +81,12 @@ impl Application for History {
 
 enum State {
     Idle {
-        until_ms: u64,
+        until: ComponentTime,
     },
     /// The command has yet to run (again), because its node was frozen or its slot has moved.
     Held(Call),
     /// The command is blocked at its entry node, since this time.
-    Blocked(Call, BlockedHandle, u64),
+    Blocked(Call, BlockedHandle, ComponentTime),
     /// The command has this reply, which waits until replicas confirm the write.
     Unblocked(Call, Vec<u8>, ReplicaAckFuture),
     Waiting(Call, RemoteBatchKey),
@@ -115,7 +116,7 @@ struct Connection {
 impl Connection {
     /// Call it when the client sends. All its earlier requests have their replies, so no older input waits.
     fn note_new_input(&mut self, node: &SimNode) {
-        self.session.input_since_ms = node.node.cluster.guard.away_until_ms();
+        self.session.input_since = node.node.cluster.guard.away_until();
     }
 }
 
@@ -129,7 +130,7 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) fn new(role: Role, now: Now) -> Self {
-        Self { role, connection: None, state: State::Idle { until_ms: now.ms }, has_given_up: false }
+        Self { role, connection: None, state: State::Idle { until: now.time }, has_given_up: false }
     }
 
     /// The host that the client is connected to.
@@ -152,7 +153,7 @@ impl Client {
     }
 
     pub(super) fn waited_ms(&self, now: Now) -> u64 {
-        self.state.call().map_or(0, |call| now.ms - call.called_ms)
+        self.state.call().map_or(0, |call| now.time - call.called_at)
     }
 
     /// If the client is idle, sends requests that stay in the socket until the node reads again.
@@ -198,7 +199,7 @@ impl Client {
     }
 
     pub(super) fn connect(&mut self, host: usize, node: &SimNode, history: &mut History) {
-        let client = node.node.clients.register(bus_addr(host), bus_addr(host), -1, clock::unix_ms());
+        let client = node.node.clients.register(bus_addr(host), bus_addr(host), -1, clock::unix_time());
         let mut session = Session::logged_in(client);
         if self.role == Role::Caching {
             node.run_in_session(&mut session, "HELLO 3");
@@ -221,7 +222,7 @@ impl Client {
     /// Drops the connection. A command in progress stays unanswered.
     pub(super) fn disconnect(&mut self, history: &mut History, now: Now) {
         self.connection = None;
-        let state = std::mem::replace(&mut self.state, State::Idle { until_ms: now.ms + PAUSE_MS });
+        let state = std::mem::replace(&mut self.state, State::Idle { until: now.time + PAUSE_MS });
         match state {
             State::Waiting(call, _)
             | State::Confirming(call, ..)
@@ -244,19 +245,19 @@ impl Client {
         let Some(mut connection) = self.connection.take() else { return };
         assert_eq!(connection.node_identity, node.identity, "clients of a life end with it");
 
-        let state = std::mem::replace(&mut self.state, State::Idle { until_ms: now.ms });
+        let state = std::mem::replace(&mut self.state, State::Idle { until: now.time });
         self.state = match state {
-            State::Idle { until_ms } if now.ms < until_ms => State::Idle { until_ms },
+            State::Idle { until } if now.time < until => State::Idle { until },
             State::Idle { .. } => match application.next(self.role, random, options, connection.host, now) {
                 Some(call) => {
                     connection.note_new_input(node);
                     self.execute_call(call, &mut connection, node, application, now)
                 }
-                None => State::Idle { until_ms: now.ms },
+                None => State::Idle { until: now.time },
             },
             // Models `wait_blocked` of a real connection: the command times out, gets its reply, or follows its slot.
-            State::Blocked(call, mut blocked, since_ms) => {
-                if blocked.timeout_ms.is_some_and(|timeout_ms| now.ms >= since_ms + timeout_ms) {
+            State::Blocked(call, mut blocked, since) => {
+                if blocked.timeout_ms.is_some_and(|timeout_ms| now.time >= since + timeout_ms) {
                     blocked.time_out(&node.node);
                 }
                 if let Ok(answer) = blocked.reply.try_recv() {
@@ -265,7 +266,7 @@ impl Client {
                 } else if !blocked.are_keys_local(&node.node) && blocked.withdraw(&node.node) {
                     State::Held(call)
                 } else {
-                    State::Blocked(call, blocked, since_ms)
+                    State::Blocked(call, blocked, since)
                 }
             }
             State::Unblocked(call, mut reply, mut confirming) => {
@@ -277,7 +278,7 @@ impl Client {
                             write_failure(write.failure(), false, &mut reply);
                         }
                         application.take_replies(&call, &reply, now);
-                        State::Idle { until_ms: now.ms + PAUSE_MS }
+                        State::Idle { until: now.time + PAUSE_MS }
                     }
                 }
             }
@@ -308,7 +309,7 @@ impl Client {
         application: &mut dyn Application,
         now: Now,
     ) -> State {
-        if !node.node.cluster.guard.may_run_requests(clock::boot_ms()) {
+        if !node.node.cluster.guard.may_run_requests(clock::boot_time()) {
             return State::Held(call);
         }
 
@@ -319,13 +320,13 @@ impl Client {
             entry.execute_and_collect_remote(&mut parser, &call.request(), &mut 0, &mut out, || now.instant);
         assert!(!matches!(end, BatchEnd::Close), "a command has panicked");
         if let BatchEnd::Blocked(blocked) = end {
-            return State::Blocked(call, blocked, now.ms);
+            return State::Blocked(call, blocked, now.time);
         }
 
         match remote {
             None => {
                 application.take_replies(&call, &out, now);
-                State::Idle { until_ms: now.ms + PAUSE_MS }
+                State::Idle { until: now.time + PAUSE_MS }
             }
             Some(key) => {
                 if let Some(remote) = node.worker.links.batch_mut(key) {
@@ -362,10 +363,10 @@ impl Client {
                 node.worker.links.recycle_batch(remote);
 
                 if let Some(blocked) = blocked_locally {
-                    return State::Blocked(call, blocked, now.ms);
+                    return State::Blocked(call, blocked, now.time);
                 }
                 application.take_replies(&call, &out, now);
-                State::Idle { until_ms: now.ms + PAUSE_MS }
+                State::Idle { until: now.time + PAUSE_MS }
             }
         }
     }

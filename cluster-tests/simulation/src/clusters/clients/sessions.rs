@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use rondache_protocol::resp::value::Value;
+use rondache_protocol::{resp::value::Value, time::ComponentTime};
 
 use super::{
     Application, Now, Options,
@@ -75,7 +75,7 @@ pub(in crate::clusters) struct Sessions {
     /// Indexes in `all`.
     active: Vec<usize>,
     call_count: usize,
-    next_flush_ms: u64,
+    next_flush_at: ComponentTime,
     open_requests: BTreeMap<usize, Request>,
     /// For each flush that has not succeeded, the sessions that it must delete.
     open_flushes: BTreeMap<usize, Vec<usize>>,
@@ -94,7 +94,7 @@ impl Sessions {
 
     fn begin_request(&mut self, random: &mut fastrand::Rng, options: &Options, now: Now) -> String {
         let id = self.call_count;
-        let new_name = format!("{PREFIX}{}{}:{id}", hash_tag_of(random.u16(..options.slots)), now.ms);
+        let new_name = format!("{PREFIX}{}{}:{id}", hash_tag_of(random.u16(..options.slots)), now.time);
 
         let (index, action) = if self.active.len() < ACTIVE_SESSIONS {
             let may_be_flushed = !self.open_flushes.is_empty();
@@ -203,12 +203,12 @@ impl Application for Sessions {
         self.call_count += 1;
 
         let is_flush = self.sends_flushes && role == Role::Plain(FLUSHING_CLIENT);
-        if is_flush && now.ms < self.next_flush_ms {
+        if is_flush && now.time < self.next_flush_at {
             return None;
         }
 
         let line = if is_flush { self.begin_flush(random) } else { self.begin_request(random, options, now) };
-        Some(Call { client: self.call_count, role, asks: vec![ClientRequest::Line(line)], host, called_ms: now.ms })
+        Some(Call { client: self.call_count, role, asks: vec![ClientRequest::Line(line)], host, called_at: now.time })
     }
 
     fn take_replies(&mut self, call: &Call, replies: &[u8], now: Now) {
@@ -216,7 +216,7 @@ impl Application for Sessions {
         let reply = &parse_replies(replies)[0];
 
         let Some(request) = self.open_requests.remove(&id) else {
-            self.next_flush_ms = now.ms + FLUSH_PAUSE_MS;
+            self.next_flush_at = now.time + FLUSH_PAUSE_MS;
             if reply.as_error().is_none() {
                 let flushed = self.open_flushes.remove(&id).expect("a call is a request or a flush");
                 flushed.into_iter().for_each(|index| self.all[index].is_flushed = true);

@@ -5,10 +5,7 @@ mod streams;
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
+    sync::{Arc, atomic::Ordering::Relaxed},
     task::{Context, Waker},
     time::Instant,
 };
@@ -40,6 +37,7 @@ use rondache_protocol::{
     },
     resp::value::Value,
     slot::{SLOTS, WholeDatabases},
+    time::{AtomicBootTime, ComponentTime, UnixTime},
 };
 use rondache_runtime::{
     lifecycle::{
@@ -99,7 +97,7 @@ pub(super) enum OutgoingMessage {
 #[derive(Clone, Copy)]
 pub(super) struct Now {
     /// The time since the start of the simulation.
-    pub(super) ms: u64,
+    pub(super) time: ComponentTime,
     pub(super) instant: Instant,
 }
 
@@ -111,12 +109,12 @@ pub(super) struct SimNode {
     pub(super) membership: Membership,
     pub(super) worker: Worker,
     pub(super) blocked_workers: BlockedWorkers,
-    /// When the first worker last ran, by the boot clock.
-    worker_beat_ms: Arc<AtomicU64>,
+    /// When the first worker last ran.
+    worker_beat_at: Arc<AtomicBootTime>,
     /// A client that has subscribed to `expired` events, if the scenario has such clients.
     subscriber: Option<Session>,
     sweep: ExpiryRounds,
-    sweep_due_ms: u64,
+    sweep_due_at: ComponentTime,
     pub(super) streams: Streams,
     pub(super) forwards: ForwardingLinks,
     pub(super) outbox: Vec<OutgoingMessage>,
@@ -124,7 +122,7 @@ pub(super) struct SimNode {
     pub(super) is_joined: bool,
     pub(super) is_leaving: bool,
     /// When its process ends, after it has notified the others that it leaves.
-    pub(super) ends_ms: Option<u64>,
+    pub(super) ends_at: Option<ComponentTime>,
     /// Decides when this node stops looking for its cluster, and starts one itself.
     pub(super) founding: BootstrapDecider,
     /// Whether the node has former members.
@@ -133,12 +131,12 @@ pub(super) struct SimNode {
     /// The content of its `.cluster` file.
     pub(super) saved: SavedCluster,
     /// Background jobs, each with the simulated time at which it completes.
-    jobs: Vec<(u64, Box<dyn FnOnce() + Send>)>,
+    jobs: Vec<(ComponentTime, Box<dyn FnOnce() + Send>)>,
     mover: Mover,
     outlets: ReplicationReceivers,
     /// When the node started. Its regular work is due at fixed times after that.
-    born_ms: u64,
-    heartbeat_due_ms: u64,
+    born_at: ComponentTime,
+    heartbeat_due_at: ComponentTime,
     pub(super) slots: u16,
 }
 
@@ -198,14 +196,14 @@ impl SimNode {
         });
 
         let node = Node::new(settings);
-        let worker_beat_ms = Arc::new(AtomicU64::new(clock::boot_ms()));
-        node.progress.register_worker(Arc::default(), worker_beat_ms.clone());
+        let worker_beat_at = Arc::new(AtomicBootTime::new(clock::boot_time()));
+        node.progress.register_worker(Arc::default(), worker_beat_at.clone());
         let identity = node.cluster.identity;
         let (replication, outlets) = Replication::new(node.clone(), STREAMS_PER_PEER);
         if options.has_sessions {
             // A flush would wait for replicas of the slots that are not simulated.
             (options.slots..SLOTS).for_each(|slot| {
-                node.store.with_slot_control(slot, |control| _ = control.follow_new_owner(1, false, 0))
+                node.store.with_slot_control(slot, |control| _ = control.follow_new_owner(1, false, UnixTime::ZERO))
             });
         }
 
@@ -239,29 +237,29 @@ impl SimNode {
                 &me,
                 None,
             ),
-            membership: Membership::new(me, tuning, fastrand::u64(..), now.ms),
+            membership: Membership::new(me, tuning, fastrand::u64(..), now.time),
             worker: Worker::without_sockets(&node),
             blocked_workers: BlockedWorkers::None,
-            worker_beat_ms,
+            worker_beat_at,
             subscriber: None,
             sweep: ExpiryRounds::new(&node),
-            sweep_due_ms: now.ms,
+            sweep_due_at: now.time,
             streams: Streams::default(),
             forwards: ForwardingLinks::default(),
             outbox: Vec::new(),
             view: Arc::default(),
             is_joined: false,
             is_leaving: false,
-            ends_ms: None,
+            ends_at: None,
             founding: BootstrapDecider::new(!saved.members.is_empty(), Some(1)),
             was_member: !saved.members.is_empty(),
             lacks_memory: options.lacks_memory,
             saved,
             jobs: Vec::new(),
-            mover: Mover::new(replication.clone(), clock::unix_ms()),
+            mover: Mover::new(replication.clone(), clock::unix_time()),
             outlets,
-            born_ms: now.ms,
-            heartbeat_due_ms: now.ms,
+            born_at: now.time,
+            heartbeat_due_at: now.time,
             slots: options.slots,
             replication,
             node,
@@ -277,7 +275,7 @@ impl SimNode {
         if self.is_joined && !self.was_member {
             return;
         }
-        self.membership.on_seed_member_list(now.ms, members);
+        self.membership.on_seed_member_list(now.time, members);
         if !std::mem::replace(&mut self.is_joined, true) {
             self.coordination.enter_cluster(JoinedCluster { facts: self.saved.facts, role }, self.membership.view());
         }
@@ -291,7 +289,7 @@ impl SimNode {
     }
 
     pub(super) fn on_joiner(&mut self, now: Now, info: MemberInfo) -> Option<Vec<MemberRecord>> {
-        let is_admitted = self.membership.on_joiner(now.ms, info);
+        let is_admitted = self.membership.on_joiner(now.time, info);
         self.apply_gossip_outputs();
         is_admitted.then(|| self.membership.member_records())
     }
@@ -299,13 +297,13 @@ impl SimNode {
     pub(super) fn on_datagram(&mut self, now: Now, payload: &[u8]) {
         if self.is_joined {
             // Ignore errors: the node may get its own datagram, sent to a dead member that had the same address.
-            let _ = self.membership.on_gossip_payload(now.ms, payload);
+            let _ = self.membership.on_gossip_payload(now.time, payload);
             self.apply_gossip_outputs();
         }
     }
 
     pub(super) fn on_probe_refused(&mut self, now: Now, of: Identity) {
-        self.membership.on_connection_refused(now.ms, of);
+        self.membership.on_connection_refused(now.time, of);
         self.apply_gossip_outputs();
     }
 
@@ -316,7 +314,7 @@ impl SimNode {
         );
         match message {
             Control::Members(exchange) => {
-                self.membership.on_exchange(now.ms, from, exchange);
+                self.membership.on_exchange(now.time, from, exchange);
                 self.apply_gossip_outputs();
             }
             message if self.is_coordinating() => self.coordination.on_control_message(from, message),
@@ -326,7 +324,7 @@ impl SimNode {
 
     /// Whether the node has joined, and has not departed.
     pub(super) fn is_coordinating(&self) -> bool {
-        self.is_joined && self.ends_ms.is_none()
+        self.is_joined && self.ends_at.is_none()
     }
 
     /// The node gets SIGTERM.
@@ -348,7 +346,7 @@ impl SimNode {
             self.view = view.clone();
             self.coordination.view_changed(view);
             if self.saved.dir_id.is_some() {
-                self.saved.update_members(&self.view, self.membership.me(), clock::unix_ms());
+                self.saved.update_members(&self.view, self.membership.me(), clock::unix_time());
                 // Ignore errors: the simulated disk may be full.
                 let _ = self.saved.write(&saved::file_name(BUS_PORT));
             }
@@ -363,12 +361,12 @@ impl SimNode {
 
     /// Sends a heartbeat if one is due, as `run_freeze_guard_heartbeat` does.
     pub(super) fn beat(&mut self, now: Now) {
-        if now.ms >= self.heartbeat_due_ms {
-            self.heartbeat_due_ms = now.ms + HEARTBEAT_INTERVAL_MS;
+        if now.time >= self.heartbeat_due_at {
+            self.heartbeat_due_at = now.time + HEARTBEAT_INTERVAL_MS;
             if self.blocked_workers == BlockedWorkers::None {
-                self.worker_beat_ms.store(clock::boot_ms(), Relaxed);
+                self.worker_beat_at.store(clock::boot_time(), Relaxed);
             }
-            self.node.progress.record_pace(clock::boot_ms());
+            self.node.progress.record_pace(clock::boot_time());
             if !self.node.is_withdrawn() {
                 self.node.record_freeze_guard_heartbeat();
             }
@@ -377,7 +375,7 @@ impl SimNode {
 
     pub(super) fn subscribe_to_expired_keys(&mut self) {
         let addr = self.membership.me().addrs.bus;
-        let mut session = Session::logged_in(self.node.clients.register(addr, addr, -1, clock::unix_ms()));
+        let mut session = Session::logged_in(self.node.clients.register(addr, addr, -1, clock::unix_time()));
         self.run_in_session(&mut session, "PSUBSCRIBE __keyevent@*__:expired");
         self.subscriber = Some(session);
     }
@@ -396,23 +394,23 @@ impl SimNode {
 
     /// Removes expired keys. A round visits all 1024 shards, so only scenarios with subscribers pay for it.
     pub(super) fn sweep_if_due(&mut self, now: Now) {
-        if self.subscriber.is_some() && now.ms >= self.sweep_due_ms {
-            self.sweep_due_ms = now.ms + SWEEP_INTERVAL_MS;
+        if self.subscriber.is_some() && now.time >= self.sweep_due_at {
+            self.sweep_due_at = now.time + SWEEP_INTERVAL_MS;
             self.sweep.run_without_pauses(&self.node);
         }
     }
 
     /// Runs the node's periodic work that is due at `now`, such as gossip, join attempts and coordinator ticks.
     pub(super) fn tick(&mut self, now: Now, random: &mut fastrand::Rng) {
-        let age_ms = now.ms - self.born_ms;
+        let age_ms = now.time - self.born_at;
         self.beat(now);
-        if now.ms >= self.membership.next_due_ms() {
-            self.membership.tick(now.ms);
+        if now.time >= self.membership.next_due() {
+            self.membership.tick(now.time);
             self.apply_gossip_outputs();
         }
 
         if self.node.shutdown.is_cancelled() || self.is_leaving && !self.is_joined {
-            self.ends_ms = Some(now.ms);
+            self.ends_at = Some(now.time);
         }
         let pause_ms = if self.is_joined { SEED_RECHECK_INTERVAL_MS } else { JOIN_PAUSE_MS };
         if age_ms.is_multiple_of(pause_ms) && (self.was_member || !self.is_joined) {
@@ -434,7 +432,7 @@ impl SimNode {
             self.coordination.tick();
         }
         self.coordination.send_catalog(self.node.cluster.catalog.take_outgoing());
-        self.jobs.extract_if(.., |(done_ms, _)| now.ms >= *done_ms).for_each(|(_, job)| job());
+        self.jobs.extract_if(.., |(done_at, _)| now.time >= *done_at).for_each(|(_, job)| job());
 
         if age_ms.is_multiple_of(JOIN_PAUSE_MS) {
             // Probe all members regularly. Real nodes detect a dead process when their control links try to reconnect.
@@ -445,10 +443,10 @@ impl SimNode {
         }
 
         if has_ticks {
-            self.mover.maintain(self.slots, clock::boot_ms(), clock::unix_ms());
+            self.mover.maintain(self.slots, clock::boot_time(), clock::unix_time());
         }
         for _ in 0..random.u8(..4) {
-            self.mover.step(0, clock::unix_ms());
+            self.mover.step(0, clock::unix_time());
         }
         self.process_events_and_outputs(now);
     }
@@ -457,7 +455,7 @@ impl SimNode {
     pub(super) fn process_events_and_outputs(&mut self, now: Now) {
         while let (true, Ok(event)) = (self.is_coordinating(), self.outlets.events.try_recv()) {
             if is_trace_enabled() {
-                eprintln!("{} {:?} {event:?}", now.ms, self.identity);
+                eprintln!("{} {:?} {event:?}", now.time, self.identity);
             }
             self.coordination.on_storage_event(event);
         }
@@ -469,12 +467,12 @@ impl SimNode {
                 Output::Send(to, message) => {
                     self.outbox.extend(to.into_iter().map(|to| OutgoingMessage::Control(to, message.clone())))
                 }
-                Output::Change(change) => self.membership.update_own_info(now.ms, change),
-                Output::Forget(member) => _ = self.membership.forget(now.ms, member),
-                Output::Job(job) => self.jobs.push((now.ms + fastrand::u64(..DISK_JOB_MS_MAX), job)),
+                Output::Change(change) => self.membership.update_own_info(now.time, change),
+                Output::Forget(member) => _ = self.membership.forget(now.time, member),
+                Output::Job(job) => self.jobs.push((now.time + fastrand::u64(..DISK_JOB_MS_MAX), job)),
                 Output::Depart => {
-                    self.membership.depart(now.ms);
-                    self.ends_ms = Some(now.ms + DEPARTURE_LINGER_MS);
+                    self.membership.depart(now.time);
+                    self.ends_at = Some(now.time + DEPARTURE_LINGER_MS);
                 }
             }
         }
@@ -484,8 +482,12 @@ impl SimNode {
 
     /// The work that the node has not finished.
     pub(super) fn work_left(&self) -> impl std::fmt::Debug + use<> {
-        let lags: Vec<_> =
-            self.replication.streams().iter().map(|stream| (stream.to, stream.stream, stream.lag(0).records)).collect();
+        let lags: Vec<_> = self
+            .replication
+            .streams()
+            .iter()
+            .map(|stream| (stream.to, stream.stream, stream.lag(UnixTime::ZERO).records))
+            .collect();
         (self.coordinator().progress(), self.replication.queued_slot_copy_count(), lags)
     }
 
@@ -497,25 +499,25 @@ impl SimNode {
 
     /// Runs a command on this node's own data, with the clock at 0 so that no key has expired.
     pub(super) fn run_in_session(&self, session: &mut Session, line: &str) -> Value {
-        self.run_at(0, session, line)
+        self.run_at(UnixTime::ZERO, session, line)
     }
 
     /// Runs a command on a database of this node, at the current simulated time.
     pub(super) fn run_now(&self, db: usize, line: &str) -> Value {
         let mut session = self.session();
         self.run_in_session(&mut session, &format!("SELECT {db}"));
-        self.run_at(clock::unix_ms(), &mut session, line)
+        self.run_at(clock::unix_time(), &mut session, line)
     }
 
     fn session(&self) -> Session {
         let addr = self.membership.me().addrs.bus;
-        Session::logged_in(self.node.clients.create_unregistered(addr, addr, 0))
+        Session::logged_in(self.node.clients.create_unregistered(addr, addr, UnixTime::ZERO))
     }
 
-    fn run_at(&self, unix_ms: u64, session: &mut Session, line: &str) -> Value {
+    fn run_at(&self, unix_time: UnixTime, session: &mut Session, line: &str) -> Value {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         let reply =
-            run_on(&self.node, session, &mut ThreadResources::new(0), &words, CommandContext::background_at(unix_ms));
+            run_on(&self.node, session, &mut ThreadResources::new(0), &words, CommandContext::background_at(unix_time));
         parse_replies(&reply).remove(0)
     }
 
@@ -528,7 +530,7 @@ impl SimNode {
     pub(super) fn serves_slot(&self, slot: u16) -> bool {
         self.is_joined
             && self.node.cluster.routing.is_mine(slot)
-            && self.node.cluster.guard.may_run_requests(clock::boot_ms())
+            && self.node.cluster.guard.may_run_requests(clock::boot_time())
     }
 }
 
@@ -570,7 +572,7 @@ impl SimNode {
 
     /// Accepts a simulated connection (`wire`) over which another node will send requests.
     pub(in crate::clusters) fn accept_link(&mut self, host: usize, wire: u64) {
-        let client = self.node.clients.create_unregistered(bus_addr(host), bus_addr(host), 0);
+        let client = self.node.clients.create_unregistered(bus_addr(host), bus_addr(host), UnixTime::ZERO);
         self.forwards.serving.insert(wire, LinkServer::new(&self.node, client));
     }
 

@@ -6,9 +6,12 @@ use std::{
     task::{Context, Waker},
 };
 
-use rondache_protocol::bus::{
-    identity::Identity,
-    replicate::{Ack, EVICTION_SHARE_ALL, put_ack},
+use rondache_protocol::{
+    bus::{
+        identity::Identity,
+        replicate::{Ack, EVICTION_SHARE_ALL, put_ack},
+    },
+    time::{ComponentTime, UnixTime},
 };
 use rondache_store::replicate::outgoing::Outgoing;
 
@@ -25,7 +28,7 @@ struct OutgoingStream {
     wire: Option<u64>,
     /// Whether the replica has reported on the current connection how far it has got, so that sending can resume.
     has_resumed: bool,
-    redial_ms: u64,
+    redial_at: ComponentTime,
 }
 
 #[derive(Default)]
@@ -47,10 +50,10 @@ impl SimNode {
     /// Returns the streams that must connect now.
     pub(in crate::clusters) fn streams_to_dial(&mut self, now: Now) -> Vec<StreamToDial> {
         while let Ok(outgoing) = self.outlets.opened.try_recv() {
-            self.streams.feeding.push(OutgoingStream { outgoing, wire: None, has_resumed: false, redial_ms: now.ms });
+            self.streams.feeding.push(OutgoingStream { outgoing, wire: None, has_resumed: false, redial_at: now.time });
         }
         self.streams.feeding.retain(|feeding| feeding.wire.is_some() || !feeding.outgoing.is_closed());
-        let wants = |feeding: &OutgoingStream| feeding.wire.is_none() && now.ms >= feeding.redial_ms;
+        let wants = |feeding: &OutgoingStream| feeding.wire.is_none() && now.time >= feeding.redial_at;
         let dialled = |(at, feeding): (usize, &OutgoingStream)| {
             let Outgoing { to, stream, session, .. } = *feeding.outgoing;
             wants(feeding).then_some(StreamToDial { at, to, stream, session })
@@ -116,7 +119,7 @@ impl SimNode {
         self.streams.applying.remove(&wire);
         if let Some(feeding) = self.streams.feeding.iter_mut().find(|feeding| feeding.wire == Some(wire)) {
             feeding.wire = None;
-            feeding.redial_ms = now.ms + REDIAL_DELAY_MS;
+            feeding.redial_at = now.time + REDIAL_DELAY_MS;
         }
     }
 
@@ -144,6 +147,6 @@ impl SimNode {
 
     /// Whether all records of its streams have been acknowledged.
     pub(in crate::clusters) fn are_streams_fully_acked(&self) -> bool {
-        self.streams.feeding.iter().all(|feeding| feeding.outgoing.lag(0).records == 0)
+        self.streams.feeding.iter().all(|feeding| feeding.outgoing.lag(UnixTime::ZERO).records == 0)
     }
 }

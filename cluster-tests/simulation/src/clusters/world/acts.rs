@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rondache_config::cluster::PartitionPolicy;
 use rondache_peers::thread::net::JoinedAs;
-use rondache_protocol::resp::value::Value;
+use rondache_protocol::{resp::value::Value, time::ComponentTime};
 
 use super::{BlockedWorkers, Host, World};
 use crate::clusters::{lossy::LossyHost, node::SimNode, scenarios::SETTLE_TIMEOUT_MS};
@@ -19,7 +19,7 @@ impl World {
     pub(in crate::clusters) fn add_host(&mut self) {
         let skew_ms_max = self.options.skew_ms_max;
         let skew_ms = self.random.i64(-skew_ms_max..=skew_ms_max);
-        let skews_ms = vec![(self.now_ms, skew_ms)];
+        let skews_ms = vec![(self.now, skew_ms)];
         self.hosts.push(Host { skews_ms, ..Host::default() });
         self.cut_off_retired_hosts();
         self.start_node(self.hosts.len() - 1);
@@ -46,15 +46,15 @@ impl World {
         let Some(node) = self.hosts[host].node.take() else { return };
 
         self.hosts[host].inbox.clear();
-        self.hosts[host].frozen_until_ms = 0;
-        self.history.end_absence(host, self.now_ms);
+        self.hosts[host].frozen_until = ComponentTime::ZERO;
+        self.history.end_absence(host, self.now);
         self.faults.ends += 1;
         self.ledger.note_node_end(&node);
         self.hosts[host].disk.lose_power();
 
         if self.faults.faulty.contains(&host) {
             self.faults.killed.insert(node.identity);
-            self.faults.killed_ms = self.now_ms;
+            self.faults.killed_at = self.now;
         } else if self.faults.is_cut_in_halves && self.options.policy == PartitionPolicy::Available {
             // Its successor may give the other half the quorum. Slots without a holder there stay empty: row 4 of the
             // guarantees.
@@ -104,7 +104,7 @@ impl World {
     /// Kills a node, even if too few are left for a quorum.
     pub(in crate::clusters) fn kill(&mut self, host: usize) {
         self.add_to_trace(&("kill", host));
-        self.faults.mark_faulty([host], self.now_ms);
+        self.faults.mark_faulty([host], self.now);
         self.end_node_process(host);
     }
 
@@ -193,7 +193,7 @@ impl World {
     pub(in crate::clusters) fn thin_out_streams_of(&mut self, host: usize) {
         let bytes_per_s = self.random.u64(100..1_500);
         self.add_to_trace(&("thin out", host, bytes_per_s));
-        self.faults.mark_faulty([host], self.now_ms);
+        self.faults.mark_faulty([host], self.now);
         self.faults.has_thin_links = true;
         self.wires.stream_bytes_per_s.insert(host, bytes_per_s);
     }
@@ -220,33 +220,33 @@ impl World {
     /// Drops all coordinator messages to a host, until the network heals.
     pub(in crate::clusters) fn drop_coordinator_messages_to(&mut self, host: usize) {
         self.add_to_trace(&("unanswered", host));
-        self.faults.mark_faulty(0..self.hosts.len(), self.now_ms);
+        self.faults.mark_faulty(0..self.hosts.len(), self.now);
         self.host_without_coordinator_messages = Some(host);
     }
 
     pub(in crate::clusters) fn freeze(&mut self, host: usize, ms: u64) {
         self.add_to_trace(&("freeze", host, ms));
-        self.faults.mark_faulty([host], self.now_ms);
-        self.faults.freezes_ms.insert(self.now_ms);
-        self.hosts[host].frozen_until_ms = self.now_ms + ms;
-        self.history.note_absence(host, self.now_ms..self.now_ms + ms);
+        self.faults.mark_faulty([host], self.now);
+        self.faults.freezes.insert(self.now);
+        self.hosts[host].frozen_until = self.now + ms;
+        self.history.note_absence(host, self.now..self.now + ms);
     }
 
     /// Blocks workers of a host's node until the faults end. Its other threads go on.
     pub(in crate::clusters) fn block_workers(&mut self, host: usize, workers: BlockedWorkers) {
         self.add_to_trace(&("block", host, workers));
-        self.faults.mark_faulty([host], self.now_ms);
-        self.faults.blocked_ms = Some(self.now_ms);
+        self.faults.mark_faulty([host], self.now);
+        self.faults.blocked_at = Some(self.now);
         self.hosts[host].node.iter_mut().for_each(|node| node.blocked_workers = workers);
     }
 
     /// Lets a host lose packets until the faults end in `ms`. At times it is then cut off, together with its clients.
     pub(in crate::clusters) fn make_lossy(&mut self, host: usize, ms: u64) {
-        let lossy = LossyHost::new(host, self.now_ms + ms, &mut self.random);
+        let lossy = LossyHost::new(host, self.now + ms, &mut self.random);
         self.add_to_trace(&("lose packets", &lossy));
         self.lossy = Some(lossy);
 
-        self.faults.mark_faulty([host], self.now_ms);
+        self.faults.mark_faulty([host], self.now);
         self.faults.has_cut = true;
         self.faults.is_split = true;
     }
@@ -254,8 +254,8 @@ impl World {
     /// Sets a host's clock.
     pub(in crate::clusters) fn set_clock_skew(&mut self, host: usize, skew_ms: i64) {
         self.add_to_trace(&("set clock", host, skew_ms));
-        let now_ms = self.now_ms;
-        self.hosts[host].skews_ms.push((now_ms, skew_ms));
+        let now = self.now;
+        self.hosts[host].skews_ms.push((now, skew_ms));
     }
 
     pub(in crate::clusters) fn cut_off(&mut self, side: &BTreeSet<usize>, is_one_way: bool) {
@@ -265,7 +265,7 @@ impl World {
             |hosts: &&BTreeSet<usize>| self.active_hosts().into_iter().filter(|host| hosts.contains(host)).count();
         let smaller = std::cmp::min_by_key(side, &rest, nodes_on);
         self.faults.is_cut_in_halves |= nodes_on(&side) == nodes_on(&&rest);
-        self.faults.mark_faulty(smaller.iter().copied(), self.now_ms);
+        self.faults.mark_faulty(smaller.iter().copied(), self.now);
         self.faults.has_cut = true;
         self.faults.is_split |= self.are_clients_on && !smaller.is_subset(&self.hosts_without_clients);
         self.network.cut_off(side, self.hosts.len(), is_one_way);
@@ -283,7 +283,7 @@ impl World {
     pub(in crate::clusters) fn degrade_links(&mut self, loss_max: u8, slow_ms_max: u64) {
         self.add_to_trace(&"spoil links");
         if loss_max > HARMLESS_LOSS_PERCENT_MAX {
-            self.faults.mark_faulty(0..self.hosts.len(), self.now_ms);
+            self.faults.mark_faulty(0..self.hosts.len(), self.now);
             self.faults.has_cut = true;
         }
 

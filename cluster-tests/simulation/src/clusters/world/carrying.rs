@@ -7,7 +7,7 @@ use rondache_peers::{
     bus::control::Control,
     thread::{net::JoinedAs, seeds::SeedProbeResult},
 };
-use rondache_protocol::bus::identity::Identity;
+use rondache_protocol::{bus::identity::Identity, time::ComponentTime};
 
 use super::{BlockedWorkers, Event, NodeInput, World};
 use crate::clusters::{
@@ -21,25 +21,29 @@ const DIAL_DEADLINE_MS: u64 = 1_000;
 const RELAY_FALLBACK_DELAY_MS: u64 = 250;
 
 impl World {
-    pub(super) fn schedule_input(&mut self, at_ms: u64, host: usize, node_identity: Option<Identity>, what: NodeInput) {
+    pub(super) fn schedule_input(
+        &mut self,
+        time: ComponentTime,
+        host: usize,
+        node_identity: Option<Identity>,
+        what: NodeInput,
+    ) {
         self.sent += 1;
-        self.queue.insert((at_ms, self.sent), Event { host, node_identity, what });
+        self.queue.insert((time, self.sent), Event { host, node_identity, what });
     }
 
     /// Sends a control message. Messages between the same two hosts stay in order.
     fn send(&mut self, from: usize, to: usize, node_identity: Option<Identity>, what: NodeInput) {
         let via = self.relay_for(from, to);
         let first_hop = via.map_or(to, |(via, _)| via);
-        let passage_ms = match self.lossy.as_mut().filter(|lossy| lossy.is_between((from, to))) {
-            Some(lossy) => lossy.control_passage_ms(&mut self.random, (from, to), self.now_ms),
-            None => Some(self.now_ms),
+        let passage = match self.lossy.as_mut().filter(|lossy| lossy.is_between((from, to))) {
+            Some(lossy) => lossy.control_passage(&mut self.random, (from, to), self.now),
+            None => Some(self.now),
         };
-        let Some(passage_ms) = passage_ms else { return };
+        let Some(passage) = passage else { return };
 
-        if let Some(at_ms) =
-            self.network.arrival_ms(&mut self.random, TrafficKind::Control, (from, first_hop), passage_ms)
-        {
-            self.schedule_input(at_ms, to, node_identity, what);
+        if let Some(time) = self.network.arrival(&mut self.random, TrafficKind::Control, (from, first_hop), passage) {
+            self.schedule_input(time, to, node_identity, what);
         }
     }
 
@@ -60,14 +64,14 @@ impl World {
             match parcel {
                 OutgoingMessage::Datagram(to, payload) => {
                     let to = host_at(&to);
-                    let passage_ms = match self.lossy.as_mut().filter(|lossy| lossy.is_between((host, to))) {
-                        Some(lossy) => lossy.datagram_passage_ms(&mut self.random, (host, to), self.now_ms),
-                        None => Some(self.now_ms),
+                    let passage = match self.lossy.as_mut().filter(|lossy| lossy.is_between((host, to))) {
+                        Some(lossy) => lossy.datagram_passage(&mut self.random, (host, to), self.now),
+                        None => Some(self.now),
                     };
-                    let Some(passage_ms) = passage_ms else { continue };
+                    let Some(passage) = passage else { continue };
 
-                    for at_ms in self.network.datagram_arrivals_ms(&mut self.random, (host, to), passage_ms) {
-                        self.schedule_input(at_ms, to, None, NodeInput::Datagram(payload.clone()));
+                    for time in self.network.datagram_arrivals(&mut self.random, (host, to), passage) {
+                        self.schedule_input(time, to, None, NodeInput::Datagram(payload.clone()));
                     }
                 }
                 OutgoingMessage::Control(to, Control::Coordinator(_))
@@ -81,8 +85,8 @@ impl World {
                     let place = self.host_by_node[&of];
                     let is_there = self.hosts[place].node.as_ref().is_some_and(|node| node.identity == of);
                     if !is_there && place != host && self.network.is_connected_both_ways(host, place) {
-                        let at_ms = self.now_ms + 2 * self.network.delay_ms(&mut self.random, (host, place));
-                        self.schedule_input(at_ms, host, Some(node.identity), NodeInput::Absent(of));
+                        let time = self.now + 2 * self.network.delay_ms(&mut self.random, (host, place));
+                        self.schedule_input(time, host, Some(node.identity), NodeInput::Absent(of));
                     }
                 }
             }
@@ -201,8 +205,8 @@ impl World {
         }
 
         let (dialler, node_identity) = dialled.ends[0];
-        let at_ms = self.now_ms + self.network.delay_ms(&mut self.random, (host, dialler));
-        self.schedule_input(at_ms, dialler, Some(node_identity), NodeInput::Wire(wire, WireEvent::Opened));
+        let time = self.now + self.network.delay_ms(&mut self.random, (host, dialler));
+        self.schedule_input(time, dialler, Some(node_identity), NodeInput::Wire(wire, WireEvent::Opened));
 
         match used_for {
             WirePurpose::Forward => node.accept_link(dialler, wire),
@@ -236,12 +240,11 @@ impl World {
             let head_start_ms = if via.is_some() { RELAY_FALLBACK_DELAY_MS } else { 0 };
             let lossy = self.lossy.as_ref().filter(|lossy| lossy.is_between((from, place)));
             let handshake_ms = lossy.map_or(0, |lossy| lossy.handshake_delay_ms(&mut self.random));
-            let at_ms =
-                self.now_ms + head_start_ms + handshake_ms + self.network.delay_ms(&mut self.random, (from, place));
-            self.schedule_input(at_ms, place, Some(to), NodeInput::Wire(wire, WireEvent::Accept(used_for, me)));
+            let time = self.now + head_start_ms + handshake_ms + self.network.delay_ms(&mut self.random, (from, place));
+            self.schedule_input(time, place, Some(to), NodeInput::Wire(wire, WireEvent::Accept(used_for, me)));
         }
 
-        self.schedule_input(self.now_ms + DIAL_DEADLINE_MS, from, Some(me), NodeInput::Wire(wire, WireEvent::TimedOut));
+        self.schedule_input(self.now + DIAL_DEADLINE_MS, from, Some(me), NodeInput::Wire(wire, WireEvent::TimedOut));
         wire
     }
 
@@ -262,11 +265,11 @@ impl World {
         let side = used.side_of(from);
         let (place, node_identity) = used.ends[1 - side];
         if let Some(lossy) = &self.lossy {
-            used.risk_packet(side, lossy, &mut self.random, self.now_ms);
+            used.risk_packet(side, lossy, &mut self.random, self.now);
         }
-        let arrival_ms = used.arrival_ms(side, &mut bytes, (&self.network, bytes_per_s), &mut self.random, self.now_ms);
-        if let Some(at_ms) = arrival_ms {
-            self.schedule_input(at_ms, place, Some(node_identity), NodeInput::Wire(wire, WireEvent::Bytes(bytes)));
+        let arrival = used.arrival(side, &mut bytes, (&self.network, bytes_per_s), &mut self.random, self.now);
+        if let Some(time) = arrival {
+            self.schedule_input(time, place, Some(node_identity), NodeInput::Wire(wire, WireEvent::Bytes(bytes)));
         }
     }
 
@@ -274,13 +277,13 @@ impl World {
     pub(super) fn break_wire(&mut self, id: u64) {
         let Some(wire) = self.wires.remove(id) else { return };
         for (place, node_identity) in wire.ends {
-            self.schedule_input(self.now_ms + 1, place, Some(node_identity), NodeInput::Wire(id, WireEvent::Broken));
+            self.schedule_input(self.now + 1, place, Some(node_identity), NodeInput::Wire(id, WireEvent::Broken));
         }
     }
 
     /// Delivers bytes that a now healed partition has held up, and breaks connections that have timed out in one.
     pub(super) fn resume_or_break_stalled_wires(&mut self) {
-        let (given_up, goes_on) = self.wires.poll_stalled_wires(&self.network, self.now_ms);
+        let (given_up, goes_on) = self.wires.poll_stalled_wires(&self.network, self.now);
         given_up.into_iter().for_each(|wire| self.break_wire(wire));
         for (wire, side, bytes) in goes_on {
             if let Some((_, from)) = self.wires.get(wire).map(|wire| wire.ends[side]) {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use rondache_config::{parameters, settings::Settings};
 use rondache_peers::catalog::{Catalog, ItemKey, Kind, put_user};
-use rondache_protocol::bus::identity::Identity;
+use rondache_protocol::{bus::identity::Identity, time::ComponentTime};
 
 use super::World;
 use crate::clusters::node::SimNode;
@@ -30,7 +30,7 @@ pub(in crate::clusters) const EXTRAS: [(&str, &str); 3] =
 struct Change {
     /// `None`: it was deleted.
     value: Option<String>,
-    at_ms: u64,
+    time: ComponentTime,
     node: Option<Identity>,
 }
 
@@ -69,7 +69,7 @@ impl World {
         let kind = KINDS[self.random.usize(..KINDS.len())];
         let name = NAMES[self.random.usize(..NAMES.len())];
         let number = self.random.u8(..3) > 0;
-        self.change_item(host, (kind, name.to_owned()), number.then_some(self.now_ms / 10));
+        self.change_item(host, (kind, name.to_owned()), number.then_some(self.now.as_ms() / 10));
     }
 
     fn node_with_catalog(&self, host: usize) -> Option<&SimNode> {
@@ -89,7 +89,7 @@ impl World {
         }
 
         change_at(node, &item, number);
-        let change = Change { value: value_at(node, &item), at_ms: self.now_ms, node: Some(node.identity) };
+        let change = Change { value: value_at(node, &item), time: self.now, node: Some(node.identity) };
         let reached = (0..self.hosts.len()).filter(|to| *to != host && self.network.is_connected_both_ways(host, *to));
         for to in reached.filter(|_| is_code) {
             self.node_with_catalog(to).into_iter().for_each(|node| change_at(node, &item, number));
@@ -135,10 +135,10 @@ impl World {
         for (item, changes) in std::mem::take(&mut self.operator.changes) {
             let mut values: Vec<Option<String>> = self.nodes().map(|(_, node)| value_at(node, &item)).collect();
             let is_safe = |change: &&Change| change.node.is_none_or(|node| !self.faults.killed.contains(&node));
-            let latest_ms = changes.iter().filter(is_safe).map(|change| change.at_ms).max().unwrap_or(0);
-            let is_cause = |change: &Change| change.value == values[0] && change.at_ms + skew_ms >= latest_ms;
+            let latest = changes.iter().filter(is_safe).map(|change| change.time).max().unwrap_or(ComponentTime::ZERO);
+            let is_cause = |change: &Change| change.value == values[0] && change.time + skew_ms >= latest;
             let is_explained = changes.iter().any(is_cause)
-                || values[0].is_none() && (latest_ms == 0 || self.operator.has_dropped_tombstones)
+                || values[0].is_none() && (latest == ComponentTime::ZERO || self.operator.has_dropped_tombstones)
                 || may_be_lost;
 
             let is_applied = |(_, node): (usize, &SimNode)| match (item.0, node.node.settings.load()) {
@@ -150,7 +150,7 @@ impl World {
                 self.fail(&format!("the nodes have {values:?} for {item:?} after {changes:?}"));
             }
 
-            let first = Change { value: values.swap_remove(0), at_ms: self.now_ms, node: None };
+            let first = Change { value: values.swap_remove(0), time: self.now, node: None };
             self.operator.changes.insert(item, vec![first]);
         }
     }

@@ -8,7 +8,7 @@ use std::{
 };
 
 use rondache_config::cluster::PartitionPolicy;
-use rondache_protocol::bus::identity::Identity;
+use rondache_protocol::{bus::identity::Identity, time::ComponentTime};
 
 use super::{Options, STEP_MS};
 
@@ -36,7 +36,7 @@ pub(in crate::clusters) enum Guarantee {
 
 #[derive(Debug, Default)]
 pub(in crate::clusters) struct Faults {
-    first_ms: Option<u64>,
+    first_at: Option<ComponentTime>,
     /// How many faults were injected.
     count: usize,
     /// The number of nodes when the round began.
@@ -46,11 +46,11 @@ pub(in crate::clusters) struct Faults {
     /// The nodes whose process ended while their host was in `faulty`.
     pub(super) killed: BTreeSet<Identity>,
     /// When the last node in `killed` ended.
-    pub(super) killed_ms: u64,
+    pub(super) killed_at: ComponentTime,
     /// How many nodes have ended in any way.
     pub(super) ends: usize,
     /// When nodes were frozen.
-    pub(super) freezes_ms: BTreeSet<u64>,
+    pub(super) freezes: BTreeSet<ComponentTime>,
     /// Whether the network has failed.
     pub(super) has_cut: bool,
     /// Whether a cut with equally many nodes on both sides is in place now.
@@ -58,13 +58,13 @@ pub(in crate::clusters) struct Faults {
     /// Whether replication streams were too thin for the writes.
     pub(super) has_thin_links: bool,
     /// When workers were blocked, and with them their replication streams.
-    pub(super) blocked_ms: Option<u64>,
+    pub(super) blocked_at: Option<ComponentTime>,
     /// Whether a node has seen an owner fail that had named it as lagging. Its replicas give no values then.
     pub(super) has_lagging_survivor: bool,
     /// Whether clients could write on both sides of a cut.
     pub(super) is_split: bool,
     /// For each node, the slots whose commands it executed, and when.
-    executed: BTreeMap<Identity, Vec<(SlotBits, RangeInclusive<u64>)>>,
+    executed: BTreeMap<Identity, Vec<(SlotBits, RangeInclusive<ComponentTime>)>>,
 }
 
 impl Faults {
@@ -72,8 +72,8 @@ impl Faults {
         Self { nodes, ..Self::default() }
     }
 
-    pub(super) fn mark_faulty(&mut self, hosts: impl IntoIterator<Item = usize>, now_ms: u64) {
-        self.first_ms.get_or_insert(now_ms);
+    pub(super) fn mark_faulty(&mut self, hosts: impl IntoIterator<Item = usize>, now: ComponentTime) {
+        self.first_at.get_or_insert(now);
         self.faulty.extend(hosts);
         self.count += 1;
     }
@@ -89,10 +89,10 @@ impl Faults {
         self.nodes == 2 && options.write_acks > 0
     }
 
-    pub(super) fn record_slots_served_by(&mut self, slots: SlotBits, node: Identity, now_ms: u64) {
+    pub(super) fn record_slots_served_by(&mut self, slots: SlotBits, node: Identity, now: ComponentTime) {
         let spans = self.executed.entry(node).or_default();
-        let last = spans.pop_if(|(before, span)| *before == slots && span.end() + STEP_MS >= now_ms);
-        spans.push((slots, last.map_or(now_ms - STEP_MS, |(_, span)| *span.start())..=now_ms + STEP_MS));
+        let last = spans.pop_if(|(before, span)| *before == slots && *span.end() + STEP_MS >= now);
+        spans.push((slots, last.map_or(now - STEP_MS, |(_, span)| *span.start())..=now + STEP_MS));
     }
 
     pub(in crate::clusters) fn expected_guarantee(&self, options: &Options) -> Guarantee {
@@ -123,35 +123,36 @@ impl Faults {
         options.replicas > 1 && self.has_cut && self.faulty.len() > 1
     }
 
-    /// Whether a write at `at_ms` had reached the replicas before the first fault.
-    pub(in crate::clusters) fn was_replicated_before_faults(&self, at_ms: u64) -> bool {
-        self.first_ms.is_none_or(|first_ms| at_ms + REPLICATION_LAG_MS_MAX < first_ms)
+    /// Whether a write at `time` had reached the replicas before the first fault.
+    pub(in crate::clusters) fn was_replicated_before_faults(&self, time: ComponentTime) -> bool {
+        self.first_at.is_none_or(|first_at| time + REPLICATION_LAG_MS_MAX < first_at)
     }
 
-    /// Whether a failover may have promoted a replica that lacks the write at `write_ms`. A frozen replica misses
+    /// Whether a failover may have promoted a replica that lacks the write at `written`. A frozen replica misses
     /// writes, but counts as in sync for a while. It can be promoted if a node is killed during that time.
-    pub(super) fn may_promote_replica_missing_write(&self, write_ms: u64) -> bool {
-        !self.killed.is_empty() && self.killed_ms <= write_ms + UNDETECTED_FREEZE_MS_MAX
+    pub(super) fn may_promote_replica_missing_write(&self, written: ComponentTime) -> bool {
+        !self.killed.is_empty() && self.killed_at <= written + UNDETECTED_FREEZE_MS_MAX
     }
 
     /// Whether a write may have been lost with the node that executed it. Only then may the value that it replaced or
     /// deleted reappear.
-    pub(in crate::clusters) fn may_have_lost_write(&self, slot: u16, write_ms: RangeInclusive<u64>) -> bool {
+    pub(in crate::clusters) fn may_have_lost_write(&self, slot: u16, written: RangeInclusive<ComponentTime>) -> bool {
         let spans = self.killed.iter().filter_map(|node| self.executed.get(node)).flatten();
         let mut spans = spans.filter(|(slots, _)| slots >> slot & 1 == 1).map(|(_, span)| span);
 
         let may_be_unsent =
-            self.freezes_ms.range(*write_ms.start()..=write_ms.end() + REPLICATION_LAG_MS_MAX).next().is_some();
-        let is_in_last_second = self.blocked_ms.is_some_and(|since_ms| *write_ms.start() <= since_ms + LAST_SECOND_MS);
+            self.freezes.range(*written.start()..=*written.end() + REPLICATION_LAG_MS_MAX).next().is_some();
+        let is_in_last_second = self.blocked_at.is_some_and(|since| *written.start() <= since + LAST_SECOND_MS);
         // A freeze alone does not excuse a stale value: the frozen node knows that it may have missed writes.
         let is_unknown = may_be_unsent
             || self.has_cut
             || self.has_thin_links
             || is_in_last_second
             || self.killed.len() > 1
-            || self.may_promote_replica_missing_write(*write_ms.end());
+            || self.may_promote_replica_missing_write(*written.end());
 
-        let overlaps = |span: &RangeInclusive<u64>| span.start() <= write_ms.end() && write_ms.start() <= span.end();
-        is_unknown && !self.was_replicated_before_faults(*write_ms.end()) && spans.any(overlaps)
+        let overlaps =
+            |span: &RangeInclusive<ComponentTime>| span.start() <= written.end() && written.start() <= span.end();
+        is_unknown && !self.was_replicated_before_faults(*written.end()) && spans.any(overlaps)
     }
 }

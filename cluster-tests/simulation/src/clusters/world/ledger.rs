@@ -4,7 +4,11 @@
 
 use std::collections::BTreeMap;
 
-use rondache_protocol::{bus::identity::Identity, resp::value::Value};
+use rondache_protocol::{
+    bus::identity::Identity,
+    resp::value::Value,
+    time::{ComponentTime, UnixTime},
+};
 
 use super::{Guarantee, STEP_MS, World};
 use crate::clusters::{clients::hash_tag_of, node::SimNode};
@@ -46,7 +50,7 @@ struct Key {
     slot: u16,
     read: &'static str,
     /// The command that has deleted or overwritten the key, and when.
-    outdated: Option<(&'static str, u64)>,
+    outdated: Option<(&'static str, ComponentTime)>,
 }
 
 impl Key {
@@ -65,7 +69,7 @@ pub(super) struct CanaryKeys {
     /// read at that host as soon as the host serves its slot.
     missed: Vec<(usize, usize)>,
     /// The time of each node's latest reported loss before the round.
-    losses_before_ms: Vec<u64>,
+    losses_before: Vec<UnixTime>,
     /// For each node, how many slots it had begun empty before the round.
     empty_slots_before: BTreeMap<Identity, u64>,
     /// Whether a node has begun a slot empty in this round, and has ended since.
@@ -84,7 +88,7 @@ impl World {
     /// replicas.
     pub(in crate::clusters) fn write_canary_keys(&mut self) {
         self.ledger = CanaryKeys {
-            losses_before_ms: self.last_loss_times_ms().collect(),
+            losses_before: self.last_loss_times().collect(),
             empty_slots_before: self
                 .nodes()
                 .map(|(_, node)| (node.identity, node.coordinator().failovers().cold))
@@ -94,7 +98,7 @@ impl World {
 
         for number in 0..if self.options.write_acks == 0 { KEYS } else { 0 } {
             let slot = if number % 4 == 0 { 0 } else { self.random.u16(..self.options.slots) };
-            let name = format!("{}{}-{number}", hash_tag_of(slot), self.now_ms);
+            let name = format!("{}{}-{number}", hash_tag_of(slot), self.now);
             let (write, read) = WRITE_AND_READ_BY_TYPE[number % WRITE_AND_READ_BY_TYPE.len()];
             let key = Key { name, slot, read, outdated: None };
             if self.owner(slot).run_now(DB, &write.replace(" K", &format!(" {}", key.name))).as_error().is_none() {
@@ -103,8 +107,8 @@ impl World {
         }
     }
 
-    fn last_loss_times_ms(&self) -> impl Iterator<Item = u64> {
-        self.nodes().map(|(_, node)| node.node.cluster.problems.losses().last_ms).filter(|at_ms| *at_ms > 0)
+    fn last_loss_times(&self) -> impl Iterator<Item = UnixTime> {
+        self.nodes().map(|(_, node)| node.node.cluster.problems.losses().last_at).filter(|time| *time > UnixTime::ZERO)
     }
 
     /// The host's node, if it executes the slot's commands now.
@@ -113,8 +117,8 @@ impl World {
         self.hosts[host].node.as_deref().filter(|node| self.reads_requests(host) && node.serves_slot(slot))
     }
 
-    fn assert_old_value_gone(&self, key: &Key, node: &SimNode, is_excused: impl Fn(u64) -> bool) {
-        let is_safe = key.outdated.is_some_and(|(_, at_ms)| !is_excused(at_ms));
+    fn assert_old_value_gone(&self, key: &Key, node: &SimNode, is_excused: impl Fn(ComponentTime) -> bool) {
+        let is_safe = key.outdated.is_some_and(|(_, time)| !is_excused(time));
         if is_safe && key.has_old_value_at(node) {
             self.fail(&format!("{:?} serves a stale value of {key:?}", node.identity));
         }
@@ -126,13 +130,13 @@ impl World {
         let mut missed = std::mem::take(&mut self.ledger.missed);
         missed.retain(|&(host, at)| {
             let key = &self.ledger.keys[at];
-            let may_be_old = self.faults.has_cut || self.faults.freezes_ms.len() > 1;
+            let may_be_old = self.faults.has_cut || self.faults.freezes.len() > 1;
             !may_be_old
                 && self
                     .node_if_serving(host, key.slot)
                     .map(|node| {
-                        self.assert_old_value_gone(key, node, |at_ms| {
-                            self.faults.may_promote_replica_missing_write(at_ms)
+                        self.assert_old_value_gone(key, node, |time| {
+                            self.faults.may_promote_replica_missing_write(time)
                         })
                     })
                     .is_none()
@@ -162,8 +166,8 @@ impl World {
 
         if node.run_now(DB, &line.replace(" K", &format!(" {}", key.name))).as_error().is_none() {
             self.add_to_trace(&(node.identity, line, key.name.clone()));
-            self.ledger.keys[at].outdated = Some((line, self.now_ms));
-            let frozen = self.hosts.iter().enumerate().filter(|(_, host)| self.now_ms < host.frozen_until_ms);
+            self.ledger.keys[at].outdated = Some((line, self.now));
+            let frozen = self.hosts.iter().enumerate().filter(|(_, host)| self.now < host.frozen_until);
             self.ledger.missed.extend(frozen.map(|(host, _)| (host, at)));
         }
     }
@@ -171,28 +175,28 @@ impl World {
     /// Checks the canary keys after a round. A deleted or overwritten key must not show its stale value again. An
     /// unchanged key may be lost only if the faults allow it, and the loss must have been reported.
     pub(super) fn check_canary_keys(&self) {
-        let is_reported = self.last_loss_times_ms().any(|at_ms| !self.ledger.losses_before_ms.contains(&at_ms));
+        let is_reported = self.last_loss_times().any(|time| !self.ledger.losses_before.contains(&time));
         // A loss may be unreported: evictions are not reported, and a node's reports are gone when it ends.
         let may_be_silent = self.options.lacks_memory || self.faults.ends > 1 || self.ledger.has_lost_report;
         let may_be_lost = self.faults.expected_guarantee(&self.options) == Guarantee::NoOutdatedValue
             && (is_reported || may_be_silent);
 
-        let mut undone_ms: BTreeMap<u16, Vec<u64>> = BTreeMap::new();
+        let mut undone: BTreeMap<u16, Vec<ComponentTime>> = BTreeMap::new();
         for key in &self.ledger.keys {
-            if let Some((_, at_ms)) = key.outdated.filter(|_| key.has_old_value_at(self.owner(key.slot))) {
-                undone_ms.entry(key.slot).or_default().push(at_ms);
+            if let Some((_, time)) = key.outdated.filter(|_| key.has_old_value_at(self.owner(key.slot))) {
+                undone.entry(key.slot).or_default().push(time);
             }
-            self.assert_old_value_gone(key, self.owner(key.slot), |at_ms| {
-                self.faults.may_have_lost_write(key.slot, at_ms..=at_ms)
+            self.assert_old_value_gone(key, self.owner(key.slot), |time| {
+                self.faults.may_have_lost_write(key.slot, time..=time)
             });
             if key.outdated.is_none() && !may_be_lost && !key.has_old_value_at(self.owner(key.slot)) {
                 self.fail(&format!("{key:?} is lost; reported: {is_reported}"));
             }
         }
 
-        for (slot, times_ms) in undone_ms.iter().filter(|_| !self.faults.has_cut && self.faults.killed.len() == 1) {
-            if times_ms.iter().any(|one| times_ms.iter().any(|other| other + LOST_WRITES_SPAN_MS_MAX < *one)) {
-                self.fail(&format!("slot {slot} has lost the writes of {times_ms:?}"));
+        for (slot, times) in undone.iter().filter(|_| !self.faults.has_cut && self.faults.killed.len() == 1) {
+            if times.iter().any(|one| times.iter().any(|other| *other + LOST_WRITES_SPAN_MS_MAX < *one)) {
+                self.fail(&format!("slot {slot} has lost the writes of {times:?}"));
             }
         }
     }

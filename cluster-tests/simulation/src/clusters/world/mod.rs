@@ -23,7 +23,10 @@ use rondache_cluster::{
 };
 use rondache_config::cluster::{PartitionPolicy, ReadFrom};
 use rondache_peers::bus::control::Control;
-use rondache_protocol::bus::{codec, identity::Identity};
+use rondache_protocol::{
+    bus::{codec, identity::Identity},
+    time::{BootTime, ComponentTime, UnixTime},
+};
 use rondache_system::{
     clock::simulated::{self, Times},
     disk::simulated::{MemoryDisk, mount},
@@ -51,9 +54,9 @@ const STABLE_UNTIL_SETTLED_MS: u64 = 1_500;
 /// The time for checking a history doubles with each write that is open at once.
 const ABANDONED_CALLS_MAX: usize = 6;
 /// The Unix time at which a simulation begins.
-const BEGAN_UNIX_MS: u64 = 1_700_000_000_000;
+const UNIX_TIME_AT_START: UnixTime = UnixTime::from_ms(1_700_000_000_000);
 /// The machines' uptime when a simulation begins.
-const BEGAN_BOOT_MS: u64 = 5_000_000;
+const BOOT_TIME_AT_START: BootTime = BootTime::from_ms(5_000_000);
 
 /// The commands that clients send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -186,11 +189,11 @@ pub(super) struct Host {
     stop_and_run_ms: Option<(u64, u64)>,
     /// Whether the machine has vanished for good.
     is_retired: bool,
-    pub(super) frozen_until_ms: u64,
+    pub(super) frozen_until: ComponentTime,
     /// Events for the node that it has not handled yet.
     inbox: Vec<NodeInput>,
     /// The history of the host's clock skew, oldest first: from when on, and by how much its Unix clock is ahead.
-    skews_ms: Vec<(u64, i64)>,
+    skews_ms: Vec<(ComponentTime, i64)>,
     pub(super) disk: MemoryDisk,
 }
 
@@ -237,10 +240,10 @@ pub(super) struct World {
     lossy: Option<LossyHost>,
     pub(super) hosts: Vec<Host>,
     pub(super) options: Options,
-    pub(super) now_ms: u64,
+    pub(super) now: ComponentTime,
     seed: u64,
     runtime: Runtime,
-    queue: BTreeMap<(u64, u64), Event>,
+    queue: BTreeMap<(ComponentTime, u64), Event>,
     sent: u64,
     wires: Wires,
     /// The host of each node that runs or has run.
@@ -274,7 +277,7 @@ impl World {
             lossy: None,
             hosts: Vec::new(),
             options,
-            now_ms: 1_000,
+            now: ComponentTime::from_ms(1_000),
             seed,
             runtime: runtime.expect("a runtime"),
             queue: BTreeMap::new(),
@@ -302,8 +305,8 @@ impl World {
     }
 
     pub(super) fn run(&mut self, ms: u64) {
-        let until_ms = self.now_ms + ms;
-        while self.now_ms < until_ms {
+        let until = self.now + ms;
+        while self.now < until {
             self.step();
         }
     }
@@ -315,33 +318,33 @@ impl World {
 
     /// As [`Self::run_while`], for a condition that is too slow to check at each step.
     fn run_in_rounds_while(&mut self, max_ms: u64, holds: impl Fn(&Self) -> bool) {
-        let until_ms = self.now_ms + max_ms;
-        while holds(self) && self.now_ms < until_ms {
+        let until = self.now + max_ms;
+        while holds(self) && self.now < until {
             self.run(250);
         }
     }
 
     /// Runs while a condition holds, for `max_ms` at most.
     pub(super) fn run_while(&mut self, max_ms: u64, holds: impl Fn(&Self) -> bool) {
-        let until_ms = self.now_ms + max_ms;
-        while holds(self) && self.now_ms < until_ms {
+        let until = self.now + max_ms;
+        while holds(self) && self.now < until {
             self.step();
         }
     }
 
     /// Runs until the cluster has settled. Fails if that takes longer than `max_ms`.
     pub(super) fn settle(&mut self, max_ms: u64) {
-        let until_ms = self.now_ms + max_ms;
-        let mut since_ms = None;
+        let until = self.now + max_ms;
+        let mut since = None;
         loop {
             self.run(250);
             match self.unsettled_reason() {
-                None if self.now_ms - *since_ms.get_or_insert(self.now_ms) >= STABLE_UNTIL_SETTLED_MS => {
+                None if self.now - *since.get_or_insert(self.now) >= STABLE_UNTIL_SETTLED_MS => {
                     return self.add_to_trace(&"settled");
                 }
                 None => {}
-                Some(why) if self.now_ms >= until_ms => self.fail(&format!("{why}; {:?}", self.work_left())),
-                Some(_) => since_ms = None,
+                Some(why) if self.now >= until => self.fail(&format!("{why}; {:?}", self.work_left())),
+                Some(_) => since = None,
             }
         }
     }
@@ -385,11 +388,11 @@ impl World {
     }
 
     pub(super) fn fail(&self, why: &str) -> ! {
-        panic!("seed {} at {} ms: {why}", self.seed, self.now_ms)
+        panic!("seed {} at {} ms: {why}", self.seed, self.now)
     }
 
     pub(super) fn add_to_trace(&mut self, what: &impl Debug) {
-        let text = format!("{} {what:?}", self.now_ms);
+        let text = format!("{} {what:?}", self.now);
         if is_trace_enabled() {
             eprintln!("{text}");
         }
@@ -397,12 +400,12 @@ impl World {
     }
 
     pub(super) fn now(&self) -> Now {
-        Now { ms: self.now_ms, instant: simulated::instant_at(BEGAN_BOOT_MS + self.now_ms) }
+        Now { time: self.now, instant: simulated::instant_at(BOOT_TIME_AT_START + self.now.as_ms()) }
     }
 
     pub(super) fn is_running(&self, host: usize) -> bool {
-        let Host { node, frozen_until_ms, .. } = &self.hosts[host];
-        self.now_ms >= *frozen_until_ms && node.as_ref().is_some_and(|node| !node.node.is_withdrawn())
+        let Host { node, frozen_until, .. } = &self.hosts[host];
+        self.now >= *frozen_until && node.as_ref().is_some_and(|node| !node.node.is_withdrawn())
     }
 
     fn reads_requests(&self, host: usize) -> bool {
@@ -413,33 +416,36 @@ impl World {
     /// Sets this thread's clocks and disk to those of a host.
     pub(super) fn switch_to_host(&self, host: usize) {
         let skew_ms = self.hosts[host].skews_ms.last().map_or(0, |(_, skew_ms)| *skew_ms);
-        let unix_ms = (BEGAN_UNIX_MS + self.now_ms).saturating_add_signed(skew_ms);
+        let unix_time = (UNIX_TIME_AT_START + self.now.as_ms()).saturating_add_signed(skew_ms);
         mount(Some(self.hosts[host].disk.clone()));
-        simulated::set(Some(Times { unix_ms, boot_ms: BEGAN_BOOT_MS + self.now_ms }));
+        simulated::set(Some(Times { unix_time, boot_time: BOOT_TIME_AT_START + self.now.as_ms() }));
     }
 
     fn step(&mut self) {
-        self.now_ms += STEP_MS;
-        simulated::set(Some(Times { unix_ms: BEGAN_UNIX_MS + self.now_ms, boot_ms: BEGAN_BOOT_MS + self.now_ms }));
+        self.now += STEP_MS;
+        simulated::set(Some(Times {
+            unix_time: UNIX_TIME_AT_START + self.now.as_ms(),
+            boot_time: BOOT_TIME_AT_START + self.now.as_ms(),
+        }));
         simulated::wake_sleepers();
         self.runtime.block_on(tokio::task::yield_now());
 
         let handle = self.runtime.handle().clone();
         let _in_runtime = handle.enter();
-        while let Some(entry) = self.queue.first_entry().filter(|entry| entry.key().0 <= self.now_ms) {
+        while let Some(entry) = self.queue.first_entry().filter(|entry| entry.key().0 <= self.now) {
             let event = entry.remove();
             self.deliver_to_inbox(event);
         }
 
         for host in 0..self.hosts.len() {
             if let Some((stop_ms, run_ms)) = self.hosts[host].stop_and_run_ms
-                && self.now_ms >= self.hosts[host].frozen_until_ms + run_ms
+                && self.now >= self.hosts[host].frozen_until + run_ms
             {
                 self.freeze(host, stop_ms);
             }
             if self.is_running(host) {
                 self.step_node(host);
-            } else if self.now_ms >= self.hosts[host].frozen_until_ms {
+            } else if self.now >= self.hosts[host].frozen_until {
                 // A withdrawn node is like a frozen one, but measures its pace.
                 let now = self.now();
                 self.hosts[host].node.iter_mut().for_each(|node| node.beat(now));
@@ -509,7 +515,7 @@ impl World {
         node.process_events_and_outputs(now);
         self.flush_outbox(host, &mut node);
 
-        let has_ended = node.ends_ms.is_some_and(|ends_ms| now.ms >= ends_ms);
+        let has_ended = node.ends_at.is_some_and(|ends_at| now.time >= ends_at);
         let saved = (has_ended && self.options.has_dir).then(|| saving::save_at_shutdown(&node.node));
         self.hosts[host].node = Some(node);
         if has_ended {
@@ -600,10 +606,10 @@ impl World {
 
     fn trace_node_input(&mut self, host: usize, what: &NodeInput) {
         if is_trace_enabled() && !matches!(what, NodeInput::Datagram(_) | NodeInput::Wire(_, WireEvent::Bytes(_))) {
-            eprintln!("{} {host} {what:?}", self.now_ms);
+            eprintln!("{} {host} {what:?}", self.now);
         }
 
-        self.trace.update(&self.now_ms.to_le_bytes());
+        self.trace.update(&self.now.to_le_bytes());
         self.trace.update(&host.to_le_bytes());
         match what {
             NodeInput::Datagram(bytes) | NodeInput::Wire(_, WireEvent::Bytes(bytes)) => self.trace.update(bytes),

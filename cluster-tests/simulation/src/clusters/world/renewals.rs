@@ -15,7 +15,7 @@ const SUFFIX: &str = "session";
 impl World {
     /// With a single fault no slot is unserved for as long as the TTL, so none of these keys may ever expire.
     pub(super) fn renew_keys_and_check_events(&mut self) {
-        if !self.options.has_subscribers || !self.now_ms.is_multiple_of(RENEWAL_INTERVAL_MS) {
+        if !self.options.has_subscribers || !self.now.as_ms().is_multiple_of(RENEWAL_INTERVAL_MS) {
             return;
         }
 

@@ -4,10 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rondache_cluster::{coordinator::placement::Placement, simulation::is_trace_enabled, table::Row};
 use rondache_peers::status::ReplicationCount;
-use rondache_protocol::{bus::identity::Identity, resp::value::Value};
+use rondache_protocol::{
+    bus::identity::Identity,
+    resp::value::Value,
+    time::{ComponentTime, UnixTime},
+};
 use rondache_store::replicate::testing::slot_key_digests;
 
-use super::{BEGAN_UNIX_MS, CoveragePoint, Faults, World, faults::SlotBits};
+use super::{CoveragePoint, Faults, UNIX_TIME_AT_START, World, faults::SlotBits};
 use crate::clusters::{
     clients::{CheckedKey, QUEUE_SLOTS, SeenError, TtlWrite, hash_tag_of, list_key_of, number_in_read_reply},
     node::SimNode,
@@ -33,16 +37,16 @@ pub(super) struct InvariantState {
     /// The failovers that were recorded: slot, epoch and new owner.
     taken: BTreeSet<(u16, u64, Identity)>,
     /// The slots that no node serves at the moment, and since when.
-    unserved_since_ms: BTreeMap<u16, u64>,
+    unserved_since: BTreeMap<u16, ComponentTime>,
     /// The disputed slots, and since when. A slot is disputed while two nodes serve it that both have a quorum and see
     /// each other.
-    disputed_since_ms: BTreeMap<u16, u64>,
+    disputed_since: BTreeMap<u16, ComponentTime>,
     /// The digest of each node's slot table at its last check.
     table_digests: BTreeMap<Identity, u64>,
     /// The last line of the trace for each host and slot.
     printed_slots: BTreeMap<(usize, u16), String>,
     /// For each slot and value with a TTL: the latest possible deadline on any host's clock.
-    deadlines: BTreeMap<(u16, i64), u64>,
+    deadlines: BTreeMap<(u16, i64), UnixTime>,
 }
 
 impl World {
@@ -52,20 +56,20 @@ impl World {
         // Tolerate UNKNOWN from a node that was frozen: if it lost the slot, it cannot know its writes' outcome.
         // It also refuses the writes that have arrived before its first heartbeat.
         let was_frozen = |error: &SeenError| {
-            let until_ms = self.hosts[error.host].frozen_until_ms;
-            let is_unknown = error.reply.contains("UNKNOWN") && error.called_ms < until_ms;
+            let until = self.hosts[error.host].frozen_until;
+            let is_unknown = error.reply.contains("UNKNOWN") && error.called_at < until;
             is_unknown || error.is_for_late_write
         };
         if let Some(error) = self.history.errors.iter().find(|error| self.is_strict && !was_frozen(error)) {
             let views: Vec<_> =
                 self.nodes().map(|(host, node)| (host, node.other_live_members(), node.view.has_quorum())).collect();
-            let SeenError { host, called_ms, reply, .. } = error;
-            self.fail(&format!("a client of host {host}, from {called_ms} ms on, was answered: {reply}; {views:?}"));
+            let SeenError { host, called_at, reply, .. } = error;
+            self.fail(&format!("a client of host {host}, from {called_at} ms on, was answered: {reply}; {views:?}"));
         }
         self.history.errors.clear();
 
         self.print_changed_slots();
-        if self.now_ms.is_multiple_of(COVERAGE_INTERVAL_MS) {
+        if self.now.as_ms().is_multiple_of(COVERAGE_INTERVAL_MS) {
             self.record_coverage();
         }
 
@@ -94,7 +98,7 @@ impl World {
 
                 let line = format!("{role:?}, holders {holders:?}, {:?}, sees {live:?}, lags: {is_named}", row.claim);
                 if self.checks.printed_slots.insert((host, slot), line.clone()).as_ref() != Some(&line) {
-                    eprintln!("{} slot {slot} at host {host}: {line}", self.now_ms);
+                    eprintln!("{} slot {slot} at host {host}: {line}", self.now);
                 }
             }
         }
@@ -197,7 +201,7 @@ impl World {
     fn record_served_slots(&mut self, host: usize) -> SlotBits {
         let Some(node) = self.hosts[host].node.as_ref().filter(|_| self.is_running(host)) else { return 0 };
         let slots = (0..self.options.slots).filter(|slot| node.serves_slot(*slot)).map(|slot| 1 << slot).sum();
-        self.faults.record_slots_served_by(slots, node.identity, self.now_ms);
+        self.faults.record_slots_served_by(slots, node.identity, self.now);
         slots
     }
 
@@ -218,23 +222,23 @@ impl World {
             rivals.extend(nodes().filter(is_rival).map(|(_, node)| node.identity));
         }
 
-        let disputed_since_ms = self.checks.disputed_since_ms.remove(&slot).unwrap_or(self.now_ms);
+        let disputed_since = self.checks.disputed_since.remove(&slot).unwrap_or(self.now);
         if rivals.len() > 1 {
-            self.checks.disputed_since_ms.insert(slot, disputed_since_ms);
+            self.checks.disputed_since.insert(slot, disputed_since);
         }
-        if self.now_ms - disputed_since_ms > TWO_WRITERS_MAX_MS || executors > 1 && self.is_strict {
+        if self.now - disputed_since > TWO_WRITERS_MAX_MS || executors > 1 && self.is_strict {
             self.fail(&format!("slot {slot} is executed by {executors} nodes, among them {rivals:?}"));
         }
 
         if executors > 0 || !self.is_strict {
-            self.checks.unserved_since_ms.remove(&slot);
+            self.checks.unserved_since.remove(&slot);
             return;
         }
 
-        let since_ms = *self.checks.unserved_since_ms.entry(slot).or_insert(self.now_ms);
-        if self.now_ms - since_ms > SLOT_UNSERVED_MAX_MS {
+        let since = *self.checks.unserved_since.entry(slot).or_insert(self.now);
+        if self.now - since > SLOT_UNSERVED_MAX_MS {
             let rows: Vec<_> = self.nodes().map(|(host, node)| (host, node.coordinator().table().row(slot))).collect();
-            self.fail(&format!("nobody executes slot {slot} since {since_ms} ms: {rows:?}"));
+            self.fail(&format!("nobody executes slot {slot} since {since} ms: {rows:?}"));
         }
     }
 
@@ -376,10 +380,10 @@ impl World {
                 continue;
             };
 
-            if let Some(latest_ms) = self.checks.deadlines.get(&(slot, value))
-                && (deadline_ms < 0 || deadline_ms as u64 > *latest_ms)
+            if let Some(latest) = self.checks.deadlines.get(&(slot, value))
+                && (deadline_ms < 0 || UnixTime::from_ms(deadline_ms as u64) > *latest)
             {
-                self.fail(&format!("{key} = {value} lives until {deadline_ms} instead of {latest_ms} at most"));
+                self.fail(&format!("{key} = {value} lives until {deadline_ms} instead of {latest} at most"));
             }
         }
     }
@@ -387,20 +391,16 @@ impl World {
     /// Records an upper bound for a key's deadline: the latest time that any host's clock has shown since the SET was
     /// sent, plus the TTL.
     pub(super) fn note_deadline(&mut self, timed: TtlWrite) {
-        let latest_ms = self.latest_unix_ms(timed.called_ms) + timed.ttl_ms;
-        self.checks.deadlines.insert((timed.slot, timed.value), latest_ms);
+        let latest = self.latest_unix_time(timed.called_at) + timed.ttl_ms;
+        self.checks.deadlines.insert((timed.slot, timed.value), latest);
     }
 
-    /// The latest time that any host's clock has shown since `since_ms`.
-    fn latest_unix_ms(&self, since_ms: u64) -> u64 {
+    /// The latest time that any host's clock has shown from `since` on.
+    fn latest_unix_time(&self, since: ComponentTime) -> UnixTime {
         let skews = self.hosts.iter().flat_map(|host| {
-            let ends = host.skews_ms.iter().skip(1).map(|(from_ms, _)| *from_ms).chain([u64::MAX]);
-            host.skews_ms
-                .iter()
-                .zip(ends)
-                .filter(move |(_, until_ms)| *until_ms >= since_ms)
-                .map(|((_, skew), _)| *skew)
+            let ends = host.skews_ms.iter().skip(1).map(|(from, _)| *from).chain([ComponentTime::MAX]);
+            host.skews_ms.iter().zip(ends).filter(move |(_, until)| *until >= since).map(|((_, skew), _)| *skew)
         });
-        (BEGAN_UNIX_MS + self.now_ms).saturating_add_signed(skews.max().unwrap_or(0))
+        (UNIX_TIME_AT_START + self.now.as_ms()).saturating_add_signed(skews.max().unwrap_or(0))
     }
 }

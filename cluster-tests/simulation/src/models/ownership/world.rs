@@ -2,9 +2,12 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use rondache_protocol::bus::{
-    identity::{Identity, NodeId},
-    replicate::SlotPosition,
+use rondache_protocol::{
+    bus::{
+        identity::{Identity, NodeId},
+        replicate::SlotPosition,
+    },
+    time::ComponentTime,
 };
 
 use super::{
@@ -218,7 +221,7 @@ impl World {
 
         let context = Context {
             me,
-            now_ms: now.into(),
+            now: ComponentTime::from_ms(now.into()),
             standing: &|node| match index(*node) {
                 known if node.generation == 0 || contains_node(forgotten, known) => Standing::Gone,
                 known if contains_node(sees, known) => Standing::Alive,
@@ -262,8 +265,10 @@ impl World {
         for output in outputs {
             let Node { slot, row, storage, .. } = &mut self.nodes[at];
             let mut report = |to| {
-                slot.report(row, to, &StorageAtTime(storage, now), now.into(), |node| contains_node(sees, index(*node)))
-                    .expect("no lock")
+                slot.report(row, to, &StorageAtTime(storage, now), ComponentTime::from_ms(now.into()), |node| {
+                    contains_node(sees, index(*node))
+                })
+                .expect("no lock")
             };
 
             let (to, message) = match output {

@@ -4,6 +4,7 @@ use std::{collections::VecDeque, sync::Arc};
 
 use parking_lot::Mutex;
 use rondache_advice::{Severity, format_count};
+use rondache_protocol::time::UnixTime;
 use rondache_status::{ClusterStatus, MemberState, survey::RecentTraffic};
 use serde::Serialize;
 
@@ -14,7 +15,8 @@ const EVENTS_MAX: usize = 50;
 /// The traffic of the whole cluster. Counts are per second.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(super) struct TrafficPoint {
-    at_ms: u64,
+    #[serde(rename = "at_ms")]
+    time: UnixTime,
     requests: f32,
     hit_ratio: Option<f32>,
     /// The latency percentiles are those of the slowest member.
@@ -30,7 +32,8 @@ pub(super) struct TrafficPoint {
 
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Event {
-    at_ms: u64,
+    #[serde(rename = "at_ms")]
+    time: UnixTime,
     level: Severity,
     text: String,
 }
@@ -47,7 +50,7 @@ pub struct History {
 
 impl History {
     /// Adds a chart point from the traffic reports (pulses) of the live members.
-    pub fn add_point(&self, pulses: &[RecentTraffic], at_ms: u64) {
+    pub fn add_point(&self, pulses: &[RecentTraffic], time: UnixTime) {
         let rate = |of: fn(&RecentTraffic) -> u64| {
             pulses.iter().map(|it| of(it) as f32 * 1000.0 / it.elapsed_ms.max(1) as f32).sum::<f32>()
         };
@@ -61,7 +64,7 @@ impl History {
             points.pop_front();
         }
         points.push_back(TrafficPoint {
-            at_ms,
+            time,
             requests: rate(|it| it.commands),
             hit_ratio: (hits + loads > 0.0).then(|| hits / (hits + loads)),
             p50_us: slowest(0),
@@ -75,14 +78,14 @@ impl History {
     }
 
     /// Adds an event for each difference between this cluster status and the one of the previous call.
-    pub fn record_status_changes(&self, status: &Arc<ClusterStatus>, at_ms: u64) {
+    pub fn record_status_changes(&self, status: &Arc<ClusterStatus>, time: UnixTime) {
         let name = status.me().map_or("", |me| &me.name);
         let changes = match self.seen.lock().replace(status.clone()) {
             None => vec![(Severity::Ok, format!("{name} has started. It knows nothing of earlier events."))],
             Some(before) => describe_status_changes(&before, status),
         };
         let mut events = self.events.lock();
-        changes.into_iter().for_each(|(level, text)| events.push_front(Event { at_ms, level, text }));
+        changes.into_iter().for_each(|(level, text)| events.push_front(Event { time, level, text }));
         events.truncate(EVENTS_MAX);
     }
 }

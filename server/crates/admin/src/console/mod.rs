@@ -197,7 +197,7 @@ async fn serve_overview(State(console): State<Arc<Console>>, visitor: RequestUse
     });
 
     let mut overview = json!({
-        "now_ms": clock::unix_ms(), "version": env!("CARGO_PKG_VERSION"), "node": status.me().map(|me| &me.name),
+        "now_ms": clock::unix_time(), "version": env!("CARGO_PKG_VERSION"), "node": status.me().map(|me| &me.name),
         "cluster_name": status.cluster_name, "user": visitor.has_logged_in.then(|| &**visitor.user.name()),
         "replicas": status.replicas, "health": { "level": level, "sentence": sentence }, "problems": problems,
         "growth": status.growth, "invalidators": invalidators, "notes": node.evictions(&visitor.user).hints(),
@@ -287,14 +287,14 @@ async fn serve_key_statistics(
 
     let mut hot = Vec::from_iter(hot);
     hot.sort_by_key(|(_, reads_per_s)| std::cmp::Reverse(*reads_per_s));
-    slow.sort_by_key(|(command, _)| std::cmp::Reverse(command.at_ms));
+    slow.sort_by_key(|(command, _)| std::cmp::Reverse(command.time));
 
     let hot = hot.into_iter().take(TABLE_ROWS_MAX).map(|((db, name), reads_per_s)| {
         json!({ "db": db, "name": String::from_utf8_lossy(name), "reads_per_s": reads_per_s })
     });
     let slow = Vec::from_iter(slow.into_iter().take(TABLE_ROWS_MAX).map(|(slow, member)| {
         let key = slow.key.as_deref().filter(|key| may_see(None, key)).map(String::from_utf8_lossy);
-        json!({ "at_ms": slow.at_ms, "member": member, "duration_us": slow.duration_us, "command": slow.command, "key": key })
+        json!({ "at_ms": slow.time, "member": member, "duration_us": slow.duration_us, "command": slow.command, "key": key })
     }));
 
     Json(json!({

@@ -15,7 +15,7 @@ use std::{
 
 use bytes::Bytes;
 use rondache_cluster::restart::SlotBits;
-use rondache_protocol::{resp::value::Value, slot::slot_of};
+use rondache_protocol::{resp::value::Value, slot::slot_of, time::UnixTime};
 use rondache_store::{
     DATABASES,
     rdb::{
@@ -199,7 +199,7 @@ impl<'a> Copier<'a> {
         let transfer = self.job.transfer;
         let mut requests = Requests::default();
         let mut sent = Vec::new();
-        for DumpedKey { key, payload, deadline_ms } in keys {
+        for DumpedKey { key, payload, deadline } in keys {
             if payload.is_some() && !self.check_db_or_report_key(db, key) {
                 continue;
             }
@@ -212,7 +212,7 @@ impl<'a> Copier<'a> {
 
             match converted {
                 Some(payload) => {
-                    let deadline = deadline_ms.to_string();
+                    let deadline = deadline.to_string();
                     let words: [&[u8]; 6] = [b"RESTORE", key, deadline.as_bytes(), &payload, b"ABSTTL", b"REPLACE"];
                     requests.push(&words[..if transfer.replaces || transfer.follows { 6 } else { 5 }]);
                 }
@@ -288,7 +288,7 @@ impl<'a> Copier<'a> {
     fn to_destination_format(&self, payload: &Bytes) -> Option<Bytes> {
         let decoded = self.format.and_then(|format| Some((format, decode_dump_payload(payload)?)));
         decoded.map_or(Some(payload.clone()), |(format, it)| {
-            rdb::dump_in_format(format, it.as_value(), clock::unix_ms()).map(Bytes::from)
+            rdb::dump_in_format(format, it.as_value(), clock::unix_time()).map(Bytes::from)
         })
     }
 
@@ -447,7 +447,7 @@ impl<'a> Copier<'a> {
         for db in BTreeSet::from_iter(self.leftovers.iter().copied().map(db_of)) {
             self.scan_key_names(false, Some(db), |this, db, mut keys| {
                 keys.retain(|key| this.leftovers.contains(&name_hash(db, key)));
-                let missing = keys.into_iter().map(|key| DumpedKey { key, payload: None, deadline_ms: 0 });
+                let missing = keys.into_iter().map(|key| DumpedKey { key, payload: None, deadline: UnixTime::ZERO });
                 this.write_keys(db, &Vec::from_iter(missing)).map(drop)
             })?;
         }
@@ -518,9 +518,8 @@ impl<'a> Copier<'a> {
         }
 
         let found = self.destination.dump(db, &Vec::from_iter(wanted.iter().map(|dumped| dumped.key.clone())))?;
-        let soon_ms = clock::unix_ms() + CLOCK_SKEW_TOLERANCE_MS;
-        let digest =
-            |dumped: &DumpedKey| decode_dump_payload(dumped.payload.as_ref()?).map(|value| value.digest(soon_ms));
+        let soon = clock::unix_time() + CLOCK_SKEW_TOLERANCE_MS;
+        let digest = |dumped: &DumpedKey| decode_dump_payload(dumped.payload.as_ref()?).map(|value| value.digest(soon));
 
         // Allow deadlines to differ slightly: before Redis 7 they can only be estimated from the TTL.
         let slack_ms = self
@@ -539,7 +538,7 @@ impl<'a> Copier<'a> {
                 () if wanted.payload != found.payload && digest(wanted).is_none_or(|it| Some(it) != digest(found)) => {
                     "their values differ"
                 }
-                () if wanted.deadline_ms.abs_diff(found.deadline_ms) > slack_ms => "their deadlines differ",
+                () if wanted.deadline.abs_diff(found.deadline) > slack_ms => "their deadlines differ",
                 () => continue,
             };
             self.job.report.record_differing_key(difference, &wanted.key);
@@ -562,12 +561,12 @@ fn db_of(name: u128) -> usize {
 
 /// Whether a key exists, and is not about to expire.
 fn exists_and_not_expiring_soon(dumped: &DumpedKey) -> bool {
-    let soon_ms = clock::unix_ms() + CLOCK_SKEW_TOLERANCE_MS;
+    let soon = clock::unix_time() + CLOCK_SKEW_TOLERANCE_MS;
     let has_fields = |payload: &Bytes| {
         !rdb::has_field_deadlines(payload)
-            || decode_dump_payload(payload).is_some_and(|hash| rdb::dump(hash.as_value(), soon_ms).is_some())
+            || decode_dump_payload(payload).is_some_and(|hash| rdb::dump(hash.as_value(), soon).is_some())
     };
-    dumped.payload.as_ref().is_some_and(has_fields) && (dumped.deadline_ms == 0 || dumped.deadline_ms > soon_ms)
+    dumped.payload.as_ref().is_some_and(has_fields) && (dumped.deadline == UnixTime::ZERO || dumped.deadline > soon)
 }
 
 pub(super) fn decode_dump_payload(payload: &[u8]) -> Option<rdb::RestoredValue<'static>> {
@@ -584,15 +583,15 @@ fn read_rdb_in_batches(
     let mut batch = Vec::new();
     let mut batch_db = 0;
     let mut bytes = 0;
-    let mut now_ms = clock::unix_ms();
+    let mut now = clock::unix_time();
 
     let rest = file::read(rdb, &EncodingLimits::default(), |record| {
-        let Record::Key { db, key, deadline_ms, value } = &record else {
+        let Record::Key { db, key, deadline, value } = &record else {
             other(record);
             return Ok(());
         };
-        let is_live = deadline_ms.is_none_or(|deadline_ms| deadline_ms > now_ms);
-        let Some(payload) = rdb::dump(value.as_value(), now_ms).filter(|_| is_live) else {
+        let is_live = deadline.is_none_or(|deadline| deadline > now);
+        let Some(payload) = rdb::dump(value.as_value(), now).filter(|_| is_live) else {
             other(record);
             return Ok(());
         };
@@ -600,14 +599,14 @@ fn read_rdb_in_batches(
         if !batch.is_empty() && (*db != batch_db || batch.len() >= BATCH_KEYS || bytes >= BATCH_BYTES) {
             visit(batch_db, &std::mem::take(&mut batch))?;
             bytes = 0;
-            now_ms = clock::unix_ms();
+            now = clock::unix_time();
         }
 
         batch_db = *db;
         bytes += payload.len();
         let key = Bytes::copy_from_slice(key);
-        let deadline_ms = deadline_ms.unwrap_or(0);
-        batch.push(DumpedKey { key, payload: Some(payload.into()), deadline_ms });
+        let deadline = deadline.unwrap_or(UnixTime::ZERO);
+        batch.push(DumpedKey { key, payload: Some(payload.into()), deadline });
         Ok::<_, TransferError>(())
     })?;
 

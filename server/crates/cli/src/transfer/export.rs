@@ -12,6 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use rondache_protocol::time::UnixTime;
 use rondache_request::REDIS_VERSION;
 use rondache_store::{
     rdb::{
@@ -34,14 +35,14 @@ use super::{
 #[derive(Default, PartialEq, Eq)]
 struct ContentDigest {
     /// When the export began. Hash fields that had expired by then are left out of the digest.
-    began_ms: u64,
+    began_at: UnixTime,
     keys: u64,
     digest: u128,
 }
 
 impl ContentDigest {
-    fn add(&mut self, db: usize, key: &[u8], deadline_ms: u64, value: &RestoredValue<'_>) {
-        let parts = [self.digest, db as u128, xxh3_128(key), deadline_ms.into(), value.digest(self.began_ms)];
+    fn add(&mut self, db: usize, key: &[u8], deadline: UnixTime, value: &RestoredValue<'_>) {
+        let parts = [self.digest, db as u128, xxh3_128(key), deadline.as_ms().into(), value.digest(self.began_at)];
         self.digest = xxh3_128(parts.map(u128::to_le_bytes).as_flattened());
         self.keys += 1;
     }
@@ -140,10 +141,10 @@ fn write_and_check(job: &Job<'_>, (file, temporary): (&File, &Path), path: &Path
 }
 
 fn verify_written_file(job: &Job<'_>, path: &Path, wanted: &ContentDigest) -> Result<()> {
-    let mut found = ContentDigest { began_ms: wanted.began_ms, ..ContentDigest::default() };
+    let mut found = ContentDigest { began_at: wanted.began_at, ..ContentDigest::default() };
     file::read(&mut open_with_progress(path, &job.report, "checking")?, &EncodingLimits::default(), |record| {
-        if let Record::Key { db, key, deadline_ms, value } = record {
-            found.add(db, key, deadline_ms.unwrap_or(0), &value);
+        if let Record::Key { db, key, deadline, value } = record {
+            found.add(db, key, deadline.unwrap_or(UnixTime::ZERO), &value);
         }
         job.check_not_aborted()
     })
@@ -152,14 +153,14 @@ fn verify_written_file(job: &Job<'_>, path: &Path, wanted: &ContentDigest) -> Re
 }
 
 fn write_rdb(job: &Job<'_>, source: &mut ServerConnection, file: &File, path: &Path) -> Result<ContentDigest> {
-    let mut content = ContentDigest { began_ms: clock::unix_ms(), ..ContentDigest::default() };
+    let mut content = ContentDigest { began_at: clock::unix_time(), ..ContentDigest::default() };
     let format = job.transfer.format;
     let failed = |error| file_error(path, error);
     let mut writer = Writer::begin(file, format).map_err(failed)?;
 
     let mut records = RecordBuffer::default();
     records.push_aux("redis-ver", REDIS_VERSION.as_bytes());
-    records.push_aux("ctime", (clock::unix_ms() / 1000).to_string().as_bytes());
+    records.push_aux("ctime", clock::unix_time().as_secs().to_string().as_bytes());
     for text in source.libraries()? {
         job.report.count_library(&text);
         records.push_library(&text);
@@ -190,13 +191,19 @@ fn write_rdb(job: &Job<'_>, source: &mut ServerConnection, file: &File, path: &P
                         quote_key(&dumped.key)
                     )));
                 }
-                if rdb::has_field_deadlines(payload) && rdb::dump(value.as_value(), content.began_ms).is_none() {
+                if rdb::has_field_deadlines(payload) && rdb::dump(value.as_value(), content.began_at).is_none() {
                     continue;
                 }
 
-                content.add(db, &dumped.key, dumped.deadline_ms, &value);
-                let how = (format.unwrap_or(Format::Redis), content.began_ms);
-                records.push_key(db, &dumped.key, Some(dumped.deadline_ms).filter(|ms| *ms > 0), value.as_value(), how);
+                content.add(db, &dumped.key, dumped.deadline, &value);
+                let how = (format.unwrap_or(Format::Redis), content.began_at);
+                records.push_key(
+                    db,
+                    &dumped.key,
+                    Some(dumped.deadline).filter(|deadline| *deadline > UnixTime::ZERO),
+                    value.as_value(),
+                    how,
+                );
             }
 
             let before = writer.key_count();

@@ -8,7 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use rondache_protocol::resp::value::Value;
+use rondache_protocol::{resp::value::Value, time::UnixTime};
 use rondache_store::rdb::{self, libraries};
 use rondache_system::clock;
 
@@ -37,8 +37,8 @@ pub(super) struct DumpedKey {
     pub(super) key: Bytes,
     /// The key's DUMP payload. `None`: the key does not exist.
     pub(super) payload: Option<Bytes>,
-    /// When the key expires, as Unix time in ms. 0: never.
-    pub(super) deadline_ms: u64,
+    /// When the key expires. 0: never.
+    pub(super) deadline: UnixTime,
 }
 
 pub(super) struct ServerConnection {
@@ -346,20 +346,23 @@ impl ServerConnection {
     }
 
     fn parse_dump_replies(&self, key: &Bytes, replies: &[Value]) -> Result<DumpedKey> {
-        let (payload, deadline_ms) = match replies {
+        let (payload, deadline) = match replies {
             // Treat an empty collection as a missing key: Valkey dumps one for a hash whose fields have all expired.
             // The pattern is a non-string type, length 0, and the 10-byte footer.
-            [Value::Bulk(payload), _] if matches!(payload[..], [1..=255, 0, _, _, _, _, _, _, _, _, _, _]) => (None, 0),
-            [Value::Bulk(payload), Value::Integer(-1)] => (Some(payload.clone()), 0),
+            [Value::Bulk(payload), _] if matches!(payload[..], [1..=255, 0, _, _, _, _, _, _, _, _, _, _]) => {
+                (None, UnixTime::ZERO)
+            }
+            [Value::Bulk(payload), Value::Integer(-1)] => (Some(payload.clone()), UnixTime::ZERO),
             [Value::Bulk(payload), Value::Integer(ms @ 0..)] => {
-                (Some(payload.clone()), ms.unsigned_abs() + if self.has_pexpiretime { 0 } else { clock::unix_ms() })
+                let counted_from = if self.has_pexpiretime { UnixTime::ZERO } else { clock::unix_time() };
+                (Some(payload.clone()), counted_from + ms.unsigned_abs())
             }
             _ => match replies.iter().find_map(Value::as_error) {
                 Some(error) => return Err(self.refusal_error(error)),
-                None => (None, 0),
+                None => (None, UnixTime::ZERO),
             },
         };
-        Ok(DumpedKey { key: key.clone(), payload: payload.map(with_known_rdb_version), deadline_ms })
+        Ok(DumpedKey { key: key.clone(), payload: payload.map(with_known_rdb_version), deadline })
     }
 
     /// The source code of the server's function libraries. If the server refuses FUNCTION DUMP, that is an error only

@@ -5,7 +5,7 @@
 use std::{cell::Cell, collections::BTreeMap};
 
 use bytes::Bytes;
-use rondache_protocol::resp::value::Value;
+use rondache_protocol::{resp::value::Value, time::UnixTime};
 use rondache_store::{
     object::CollectionType,
     rdb::{self, RestoredValue, file::quote_key},
@@ -48,7 +48,7 @@ pub(super) fn dump(source: &mut ServerConnection, db: usize, key: &[u8]) -> Resu
 
     // A key that has expired or was evicted meanwhile is incomplete.
     let exists = reader.query("EXISTS", &[], "")? == Value::Integer(1);
-    let payload = rdb::dump(value.as_value(), clock::unix_ms()).filter(|_| exists);
+    let payload = rdb::dump(value.as_value(), clock::unix_time()).filter(|_| exists);
     Ok(payload.map_or(Value::Null, |payload| Value::Bulk(Bytes::from(payload))))
 }
 
@@ -199,8 +199,10 @@ impl Reader<'_> {
             for ((field, value), deadline) in
                 pairs(piece).zip(items(&deadlines)).filter(|(_, it)| **it != Value::Integer(-2))
             {
-                hash.insert(field, value, 0, &this.limits);
-                number(deadline).inspect(|deadline_ms| _ = hash.set_deadline(field, *deadline_ms, 0));
+                hash.insert(field, value, UnixTime::ZERO, &this.limits);
+                number(deadline)
+                    .map(UnixTime::from_ms)
+                    .inspect(|deadline| _ = hash.set_deadline(field, *deadline, UnixTime::ZERO));
             }
             Ok(())
         })
@@ -220,39 +222,41 @@ impl Reader<'_> {
     }
 
     /// When a group's pending entries were delivered, if one reply can hold that. XPENDING only allows an estimate.
-    fn delivery_times_ms(&mut self, name: &[u8], pending: u64) -> Result<BTreeMap<Id, u64>> {
+    fn delivery_times(&mut self, name: &[u8], pending: u64) -> Result<BTreeMap<Id, UnixTime>> {
         let info = match self.query("XINFO STREAM", &[], &format!("FULL COUNT {}", pending.max(1))) {
             Err(error) if error.to_string().contains(REPLY_TOO_LARGE) => Value::Null,
             info => info?,
         };
         let groups = items(field(&info, "groups")).iter().filter(|group| bytes(field(group, "name")) == name);
         let rows = groups.flat_map(|group| items(field(group, "pending")));
-        Ok(rows.filter_map(|row| Some((id(item(row, 0)), number(item(row, 2))?))).collect())
+        Ok(rows.filter_map(|row| Some((id(item(row, 0)), UnixTime::from_ms(number(item(row, 2))?)))).collect())
     }
 
     /// Reads the groups first, so that none has passed an entry that the result lacks.
     fn stream(&mut self) -> Result<Stream> {
         let mut stream = Stream::default();
         let limit = self.limits.stream_node_limit();
-        let time_ms = |idle: &Value| number(idle).map(|idle_ms| clock::unix_ms().saturating_sub(idle_ms));
+        let time_of = |idle: &Value| number(idle).map(|idle_ms| clock::unix_time().saturating_sub(idle_ms));
 
         for info in items(&self.query("XINFO GROUPS", &[], "")?) {
             let name = bytes(field(info, "name"));
             let mut group = Group::new(id(field(info, "last-delivered-id")), number(field(info, "entries-read")));
             for info in items(&self.query("XINFO CONSUMERS", &[name], "")?) {
-                let (key, _) =
-                    group.find_or_add_consumer(bytes(field(info, "name")), time_ms(field(info, "idle")).unwrap_or(0));
-                group.consumer_mut(key).into_iter().for_each(|it| it.active_ms = time_ms(field(info, "inactive")));
+                let (key, _) = group.find_or_add_consumer(
+                    bytes(field(info, "name")),
+                    time_of(field(info, "idle")).unwrap_or(UnixTime::ZERO),
+                );
+                group.consumer_mut(key).into_iter().for_each(|it| it.active_at = time_of(field(info, "inactive")));
             }
 
-            let exact_ms = self.delivery_times_ms(name, number(field(info, "pending")).unwrap_or(0))?;
+            let exact_times = self.delivery_times(name, number(field(info, "pending")).unwrap_or(0))?;
             self.rows("XPENDING", &[name], Id::MAX, |id, row| {
-                let delivered_ms = exact_ms.get(&id).copied().or(time_ms(item(row, 2))).unwrap_or(0);
+                let delivered_at = exact_times.get(&id).copied().or(time_of(item(row, 2))).unwrap_or(UnixTime::ZERO);
                 let deliveries = number(item(row, 3)).unwrap_or(1);
                 let owner = bytes(item(row, 1));
                 let consumer =
-                    group.find_consumer(owner).unwrap_or_else(|| group.find_or_add_consumer(owner, delivered_ms).0);
-                group.assign_pending(id, PendingEntry { consumer, delivered_ms, deliveries });
+                    group.find_consumer(owner).unwrap_or_else(|| group.find_or_add_consumer(owner, delivered_at).0);
+                group.assign_pending(id, PendingEntry { consumer, delivered_at, deliveries });
             })?;
 
             _ = stream.add_group(name, group);

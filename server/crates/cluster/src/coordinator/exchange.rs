@@ -38,7 +38,7 @@ impl Coordinator {
 
     /// Exchanges tables with a random member from time to time.
     pub(super) fn tick_exchange(&mut self, io: &mut Io<'_>) {
-        if io.now_ms < self.exchange_due_ms {
+        if io.now < self.exchange_due_at {
             return;
         }
         let wait_ms = if self.table.is_complete() {
@@ -46,7 +46,7 @@ impl Coordinator {
         } else {
             INCOMPLETE_TABLE_EXCHANGE_INTERVAL_MS
         };
-        self.exchange_due_ms = io.now_ms + wait_ms;
+        self.exchange_due_at = io.now + wait_ms;
         if let Some(peer) = self.random.choice(&self.members.others).copied() {
             self.send_digest(io, peer);
         }

@@ -34,7 +34,10 @@ mod thaw;
 use std::{collections::BTreeSet, sync::Arc};
 
 use hashbrown::HashMap;
-use rondache_protocol::bus::identity::{Identity, NodeId};
+use rondache_protocol::{
+    bus::identity::{Identity, NodeId},
+    time::ComponentTime,
+};
 
 use self::{
     message::{CoordinatorMessage, Outgoing, Recipients},
@@ -86,7 +89,7 @@ impl MembershipSummary {
 /// The time, the storage and the outbox that a coordinator uses while it handles one input.
 pub struct Io<'a> {
     /// The time on this node's monotonic clock.
-    pub now_ms: u64,
+    pub now: ComponentTime,
     /// The storage.
     pub storage: &'a mut dyn Storage,
     /// Messages to be sent.
@@ -131,7 +134,7 @@ pub struct Coordinator {
     placement: Option<Placement>,
     publishing: placement::PublishSchedule,
     /// When tables are exchanged next.
-    exchange_due_ms: u64,
+    exchange_due_at: ComponentTime,
     thaw: thaw::FreezeRecovery,
     reconcile: reconcile::ReconcileState,
     is_leaving: bool,
@@ -163,7 +166,7 @@ impl Coordinator {
             slots: slots::SlotStates::new(settings.slots),
             placement: None,
             publishing: placement::PublishSchedule::default(),
-            exchange_due_ms: 0,
+            exchange_due_at: ComponentTime::ZERO,
             thaw: thaw::FreezeRecovery::default(),
             reconcile: reconcile::ReconcileState::default(),
             is_leaving: false,
@@ -203,7 +206,7 @@ impl Coordinator {
     pub fn view_changed(&mut self, io: &mut Io<'_>, view: Arc<View>) {
         let before = std::mem::replace(&mut self.members, MembershipSummary::of(&view, self.me));
         let view_before = std::mem::replace(&mut self.view, view);
-        self.publishing.schedule_at(io.now_ms + self.settings.placement_debounce_ms);
+        self.publishing.schedule_at(io.now + self.settings.placement_debounce_ms);
 
         // A member that was forgotten returns as one that leaves, until its own info arrives.
         let is_back = view_before.live().any(|it| it.info.is_leaving && self.may_receive_slots(&it.info.identity));
@@ -211,10 +214,10 @@ impl Coordinator {
             return;
         }
 
-        self.delay_replicas_without_quorum(io.now_ms);
-        self.publishing.expect_new_placement(io.now_ms + self.settings.placement_wait_ms);
+        self.delay_replicas_without_quorum(io.now);
+        self.publishing.expect_new_placement(io.now + self.settings.placement_wait_ms);
         if self.members.others.iter().any(|node| !before.others.contains(node)) {
-            self.thaw.restart_witness_wait(io.now_ms);
+            self.thaw.restart_witness_wait(io.now);
         }
 
         self.send_digest_to_new_members(io, &view_before);
@@ -361,9 +364,9 @@ impl Coordinator {
     }
 
     /// Sets how many replicas each slot should have, and schedules a new placement.
-    pub fn set_replicas_per_slot(&mut self, now_ms: u64, replicas: usize) {
+    pub fn set_replicas_per_slot(&mut self, now: ComponentTime, replicas: usize) {
         self.settings.replicas = replicas;
-        self.publishing.schedule_at(now_ms);
+        self.publishing.schedule_at(now);
     }
 
     /// Sets how many handoffs may begin per tick in the whole cluster. With 0, only a leaving node begins any.

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::OnceLock};
 
-use rondache_protocol::bus::identity::Identity;
+use rondache_protocol::{bus::identity::Identity, time::ComponentTime};
 use serde::{Deserialize, Serialize};
 
 use super::{Coordinator, Io, message::CoordinatorMessage};
@@ -164,23 +164,23 @@ impl Placer for BalancedPlacer {
 /// When the oldest member makes the next placement.
 #[derive(Debug, Default)]
 pub(super) struct PublishSchedule {
-    due_ms: Option<u64>,
+    due_at: Option<ComponentTime>,
     /// Until this time, rebalancing waits for a new placement if the current one omits a live member.
-    awaited_until_ms: u64,
-    check_due_ms: u64,
+    awaited_until: ComponentTime,
+    check_due_at: ComponentTime,
     /// How many slots had another owner than the planned one at the last check.
     misplaced_slots: usize,
 }
 
 impl PublishSchedule {
-    pub(super) fn schedule_at(&mut self, due_ms: u64) {
-        self.due_ms = Some(due_ms);
+    pub(super) fn schedule_at(&mut self, due_at: ComponentTime) {
+        self.due_at = Some(due_at);
     }
 
-    /// Until `until_ms`, rebalancing pauses while the placement omits a live member, because a corrected placement is
+    /// Before `until`, rebalancing pauses while the placement omits a live member, because a corrected placement is
     /// expected. A leaving node hands its slots off regardless.
-    pub(super) fn expect_new_placement(&mut self, until_ms: u64) {
-        self.awaited_until_ms = until_ms;
+    pub(super) fn expect_new_placement(&mut self, until: ComponentTime) {
+        self.awaited_until = until;
     }
 }
 
@@ -188,14 +188,14 @@ impl Coordinator {
     /// Publishes a placement if one is due, this node is the oldest member, and every slot's owner is known. Also
     /// checks from time to time whether rebalancing is stuck.
     pub(super) fn tick_publishing(&mut self, io: &mut Io<'_>) {
-        if io.now_ms >= self.publishing.check_due_ms {
-            self.publishing.check_due_ms = io.now_ms + self.settings.placement_check_ms;
-            self.replan_if_stuck(io.now_ms);
+        if io.now >= self.publishing.check_due_at {
+            self.publishing.check_due_at = io.now + self.settings.placement_check_ms;
+            self.replan_if_stuck(io.now);
         }
         let is_mine = self.view.oldest().is_some_and(|oldest| oldest.info.identity == self.me);
-        let is_due = self.publishing.due_ms.is_some_and(|due_ms| io.now_ms >= due_ms);
+        let is_due = self.publishing.due_at.is_some_and(|due_at| io.now >= due_at);
         if is_due && is_mine && self.table.is_complete() && !self.awaits_unknown_owners() {
-            self.publishing.due_ms = None;
+            self.publishing.due_at = None;
             self.publish(io);
         }
     }
@@ -211,9 +211,9 @@ impl Coordinator {
 
     /// Whether slots should not move yet, because the placement leaves out a live member. That happens after a
     /// partition: the newest placement wins, and it may come from a side that could not see all members. The wait ends
-    /// at `awaited_until_ms`.
-    pub(super) fn awaits_placement(&self, now_ms: u64) -> bool {
-        let Some(placement) = self.placement.as_ref().filter(|_| now_ms < self.publishing.awaited_until_ms) else {
+    /// at `awaited_until`.
+    pub(super) fn awaits_placement(&self, now: ComponentTime) -> bool {
+        let Some(placement) = self.placement.as_ref().filter(|_| now < self.publishing.awaited_until) else {
             return false;
         };
         let counts = |info: &MemberInfo| !info.is_leaving && info.weight > 0;
@@ -224,15 +224,15 @@ impl Coordinator {
     /// placement, because that node may have seen fewer members. Every node schedules one, but only the oldest member
     /// publishes it.
     pub(super) fn adopt_placement_if_newer(&mut self, io: &mut Io<'_>, placement: Placement) {
-        let now_ms = io.now_ms;
+        let now = io.now;
         if self.placement.as_ref().is_none_or(|mine| placement.rank() > mine.rank()) {
             if placement.publisher() != self.me {
-                self.publishing.schedule_at(now_ms + self.settings.placement_debounce_ms);
+                self.publishing.schedule_at(now + self.settings.placement_debounce_ms);
             }
             if !placement.includes_node(&self.me) {
                 // The placement omits this node, perhaps because its publisher was briefly cut off. Wait for a
                 // corrected one.
-                self.publishing.expect_new_placement(now_ms + self.settings.placement_wait_ms);
+                self.publishing.expect_new_placement(now + self.settings.placement_wait_ms);
             }
 
             self.placement = Some(placement);
@@ -257,10 +257,10 @@ impl Coordinator {
 
     /// Schedules a new placement if rebalancing is stuck: the number of slots with the wrong owner is above 0, and has
     /// not changed since the last check.
-    fn replan_if_stuck(&mut self, now_ms: u64) {
+    fn replan_if_stuck(&mut self, now: ComponentTime) {
         let misplaced_slots = self.placement_diff().slots_to_move();
         if misplaced_slots > 0 && misplaced_slots == self.publishing.misplaced_slots {
-            self.publishing.schedule_at(now_ms);
+            self.publishing.schedule_at(now);
         }
         self.publishing.misplaced_slots = misplaced_slots;
     }

@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rondache_protocol::bus::identity::Identity;
+use rondache_protocol::{bus::identity::Identity, time::ComponentTime};
 
 use super::{Coordinator, Io, slots::SlotSet};
 use crate::{
@@ -36,18 +36,18 @@ pub(super) struct ReconcileState {
     copies_per_peer: BTreeMap<Identity, usize>,
     /// Nodes that get no new replicas or handoffs until the given time: a replica on them has just failed, or they have
     /// just handed this node a slot that would otherwise go straight back.
-    paused_until_ms: BTreeMap<Identity, u64>,
+    paused_until: BTreeMap<Identity, ComponentTime>,
     /// The number of handoffs begun in this tick. The limit is per tick, because a limit on concurrent handoffs would
     /// make their rate depend on the round-trip time.
     handoffs_begun: usize,
-    /// How many handoffs may begin per tick. Recomputed at `handoff_budget_due_ms`.
+    /// How many handoffs may begin per tick. Recomputed at `handoff_budget_due_at`.
     handoffs_max: usize,
-    handoff_budget_due_ms: u64,
+    handoff_budget_due_at: ComponentTime,
     /// Living members that this node cannot reach, or not fast enough for its writes.
     unreachable: BTreeSet<Identity>,
     /// When survivors without a quorum start to make replicas, unless the members change before.
-    replicate_without_quorum_at_ms: u64,
-    /// Whether replicas are made without a quorum: the policy is `Available`, and `replicate_without_quorum_at_ms` has passed.
+    replicate_without_quorum_at: ComponentTime,
+    /// Whether replicas are made without a quorum: the policy is `Available`, and `replicate_without_quorum_at` has passed.
     copies_without_quorum: bool,
 }
 
@@ -66,12 +66,12 @@ impl ReconcileState {
         self.copies_per_peer.values().sum()
     }
 
-    pub(super) fn pause(&mut self, peer: Identity, until_ms: u64) {
-        self.paused_until_ms.insert(peer, until_ms);
+    pub(super) fn pause(&mut self, peer: Identity, until: ComponentTime) {
+        self.paused_until.insert(peer, until);
     }
 
-    fn is_paused(&self, peer: &Identity, now_ms: u64) -> bool {
-        self.paused_until_ms.get(peer).is_some_and(|until_ms| now_ms < *until_ms)
+    fn is_paused(&self, peer: &Identity, now: ComponentTime) -> bool {
+        self.paused_until.get(peer).is_some_and(|until| now < *until)
     }
 
     /// Updates the count of running copies per node, when one slot's copy targets change from `before` to `after`.
@@ -96,15 +96,15 @@ impl Coordinator {
     }
 
     pub(super) fn tick_reconcile(&mut self, io: &mut Io<'_>) {
-        self.reconcile.paused_until_ms.retain(|_, until_ms| io.now_ms < *until_ms);
+        self.reconcile.paused_until.retain(|_, until| io.now < *until);
         self.reconcile.handoffs_begun = 0;
-        if self.reconcile.todo.is_empty() || (self.awaits_placement(io.now_ms) && !self.is_leaving) {
+        if self.reconcile.todo.is_empty() || (self.awaits_placement(io.now) && !self.is_leaving) {
             return;
         }
 
-        if io.now_ms >= self.reconcile.handoff_budget_due_ms {
+        if io.now >= self.reconcile.handoff_budget_due_at {
             self.reconcile.handoffs_max = self.handoff_budget_per_tick();
-            self.reconcile.handoff_budget_due_ms = io.now_ms + HANDOFF_BUDGET_INTERVAL_MS;
+            self.reconcile.handoff_budget_due_at = io.now + HANDOFF_BUDGET_INTERVAL_MS;
         }
 
         let slots = self.reconcile.todo.list_wrapping_from(self.reconcile.cursor, self.settings.steps_per_tick_max);
@@ -128,7 +128,7 @@ impl Coordinator {
     }
 
     fn reconcile_if_queued(&mut self, io: &mut Io<'_>, slot: u16) {
-        if !self.reconcile.todo.contains(slot) || self.is_next_step_throttled(io.now_ms, slot) {
+        if !self.reconcile.todo.contains(slot) || self.is_next_step_throttled(io.now, slot) {
             return;
         }
         self.reconcile.todo.remove(slot);
@@ -139,7 +139,7 @@ impl Coordinator {
 
     /// Whether the limits on copies and handoffs block the slot's next step. During rebalancing that is true of most
     /// slots, and each tick checks them all, so this cheap check comes first.
-    fn is_next_step_throttled(&self, now_ms: u64, slot: u16) -> bool {
+    fn is_next_step_throttled(&self, now: ComponentTime, slot: u16) -> bool {
         let is_as_usual = !self.is_leaving && self.owns(slot) && !self.may_ignore_placement();
         let Some(placement) = self.placement.as_ref().filter(|_| is_as_usual) else { return false };
         let mut planned = placement.nodes(slot);
@@ -148,24 +148,24 @@ impl Coordinator {
         let is_replica = |node: &Identity| self.table.replicas(slot).any(|replica| replica == *node);
         if owner == self.me {
             let mut missing = planned.filter(|node| !is_replica(node)).peekable();
-            missing.peek().is_some() && missing.all(|node| self.must_wait_to_copy(now_ms, slot, &node))
+            missing.peek().is_some() && missing.all(|node| self.must_wait_to_copy(now, slot, &node))
         } else if is_replica(&owner) {
-            self.is_handoff_limit_reached() || self.reconcile.is_paused(&owner, now_ms)
+            self.is_handoff_limit_reached() || self.reconcile.is_paused(&owner, now)
         } else {
-            self.must_wait_to_copy(now_ms, slot, &owner)
+            self.must_wait_to_copy(now, slot, &owner)
         }
     }
 
     /// Whether copying the slot to `to` has not begun, and cannot begin now.
-    fn must_wait_to_copy(&self, now_ms: u64, slot: u16, to: &Identity) -> bool {
-        !self.slots.get(slot).copy_targets().contains(to) && !self.can_start_copy_to(now_ms, slot, to)
+    fn must_wait_to_copy(&self, now: ComponentTime, slot: u16, to: &Identity) -> bool {
+        !self.slots.get(slot).copy_targets().contains(to) && !self.can_start_copy_to(now, slot, to)
     }
 
     /// Whether another replica can be started on the node now.
-    fn can_start_copy_to(&self, now_ms: u64, slot: u16, to: &Identity) -> bool {
+    fn can_start_copy_to(&self, now: ComponentTime, slot: u16, to: &Identity) -> bool {
         let under_way = self.reconcile.copies_per_peer.get(to).copied().unwrap_or_default();
         let shares_a_copy = || self.slots_of_shard(slot).any(|other| self.slots.get(other).copy_targets().contains(to));
-        (under_way < self.settings.copying_per_peer_max || shares_a_copy()) && !self.reconcile.is_paused(to, now_ms)
+        (under_way < self.settings.copying_per_peer_max || shares_a_copy()) && !self.reconcile.is_paused(to, now)
     }
 
     /// Whether this tick's budget of handoffs is spent, or too many slots are parked.
@@ -186,10 +186,10 @@ impl Coordinator {
     /// Keeps this node from handing a slot straight back: pauses handoffs to the former owner if this node's placement
     /// still assigns the slot to that node. This happens if the former owner is leaving, or follows a later placement
     /// that this node does not know yet.
-    pub(super) fn pause_handoffs_to_former_owner(&mut self, now_ms: u64, row: &Row) {
+    pub(super) fn pause_handoffs_to_former_owner(&mut self, now: ComponentTime, row: &Row) {
         let planned = self.placement.as_ref().and_then(|placement| placement.owner(row.slot));
         if let Some(former_owner) = planned.filter(|planned| row.replicas.first() == Some(planned)) {
-            self.reconcile.pause(former_owner, now_ms + self.settings.hand_back_pause_ms);
+            self.reconcile.pause(former_owner, now + self.settings.hand_back_pause_ms);
         }
     }
 
@@ -288,7 +288,7 @@ impl Coordinator {
         if !row.replicas.contains(&new_owner) {
             return self.start_replica(io, row, new_owner);
         }
-        if self.is_handoff_limit_reached() || self.reconcile.is_paused(&new_owner, io.now_ms) {
+        if self.is_handoff_limit_reached() || self.reconcile.is_paused(&new_owner, io.now) {
             return false;
         }
         // Wait for learners (nodes catching up to become replicas), which would have to start over after a handoff.
@@ -313,7 +313,7 @@ impl Coordinator {
             return false;
         }
 
-        let has_room = self.can_start_copy_to(io.now_ms, row.slot, &to);
+        let has_room = self.can_start_copy_to(io.now, row.slot, &to);
         if has_room {
             self.apply_slot_input(io, row.slot, Input::Replicate(to));
         }
@@ -331,8 +331,8 @@ impl Coordinator {
 
     /// Restarts the delay after which replicas are made without a quorum. Call it when the members change, or the
     /// quorum returns.
-    pub(super) fn delay_replicas_without_quorum(&mut self, now_ms: u64) {
-        self.reconcile.replicate_without_quorum_at_ms = now_ms + self.settings.no_quorum_delay_ms;
+    pub(super) fn delay_replicas_without_quorum(&mut self, now: ComponentTime) {
+        self.reconcile.replicate_without_quorum_at = now + self.settings.no_quorum_delay_ms;
         self.reconcile.copies_without_quorum = false;
     }
 
@@ -341,8 +341,8 @@ impl Coordinator {
     pub(super) fn tick_reachability(&mut self, io: &mut Io<'_>) {
         let unreachable: BTreeSet<Identity> =
             io.storage.unreachable_members().into_iter().filter(|member| self.view.is_alive(member)).collect();
-        let may_copy = self.settings.policy == PartitionPolicy::Available
-            && io.now_ms >= self.reconcile.replicate_without_quorum_at_ms;
+        let may_copy =
+            self.settings.policy == PartitionPolicy::Available && io.now >= self.reconcile.replicate_without_quorum_at;
         let copies_without_quorum = !self.members.has_quorum() && may_copy;
         if unreachable != self.reconcile.unreachable || copies_without_quorum != self.reconcile.copies_without_quorum {
             self.reconcile.unreachable = unreachable;

@@ -2,7 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rondache_protocol::bus::{changes::ChangeList, identity::Identity};
+use rondache_protocol::{
+    bus::{changes::ChangeList, identity::Identity},
+    time::ComponentTime,
+};
 
 use super::{
     Coordinator, Io,
@@ -24,9 +27,9 @@ const TICKS_PER_CHECK_OF_ALL_SLOTS: u16 = 256;
 pub(super) struct SlotStates {
     states: Interned<Slot>,
     /// Maps each timer's expiry time (ms) and slot to the duration (ms) that it was set for.
-    timers: BTreeMap<(u64, u16), u32>,
+    timers: BTreeMap<(ComponentTime, u16), u32>,
     /// When the timer of a slot is due.
-    due_ms: BTreeMap<u16, u64>,
+    due_at: BTreeMap<u16, ComponentTime>,
     check_cursor: u16,
     /// Slots whose rows have to be broadcast.
     changed: BTreeSet<u16>,
@@ -55,7 +58,7 @@ impl SlotStates {
 
     /// The slots that wait for other nodes.
     pub(super) fn unsettled_slots(&self) -> impl Iterator<Item = u16> {
-        self.due_ms.keys().copied().filter(|slot| self.get(*slot).awaits_other_nodes())
+        self.due_at.keys().copied().filter(|slot| self.get(*slot).awaits_other_nodes())
     }
 }
 
@@ -94,7 +97,7 @@ impl Coordinator {
         let members = &self.members;
         let context = Context {
             me: self.me,
-            now_ms: io.now_ms,
+            now: io.now,
             standing: &|node| members.standing(node),
             others: &members.others,
             quorum: members.quorum,
@@ -138,7 +141,7 @@ impl Coordinator {
         }
         self.slots.states.set(slot, state);
         if !was_owner && self.owns(slot) {
-            self.pause_handoffs_to_former_owner(io.now_ms, &row);
+            self.pause_handoffs_to_former_owner(io.now, &row);
         }
 
         self.slots.is_urgent |= row.owner != before.owner;
@@ -166,7 +169,7 @@ impl Coordinator {
         let is_alive = |node: &Identity| self.members.standing(node) == Standing::Alive;
         let mut report = |to| {
             let mut state = self.slots.get(slot).clone();
-            let report = state.report(row, to, io.storage, io.now_ms, is_alive)?;
+            let report = state.report(row, to, io.storage, io.now, is_alive)?;
             self.slots.states.set(slot, state);
             Some((to, report))
         };
@@ -185,13 +188,13 @@ impl Coordinator {
                 return;
             }
             Output::Undone(writes) => return self.failovers.undone_writes += writes,
-            Output::Avoid(node) => return self.reconcile.pause(node, io.now_ms + self.settings.peer_pause_ms),
+            Output::Avoid(node) => return self.reconcile.pause(node, io.now + self.settings.peer_pause_ms),
             Output::Wake(ms) => {
-                let due_ms = io.now_ms + u64::from(ms);
-                if let Some(earlier_ms) = self.slots.due_ms.insert(slot, due_ms) {
-                    self.slots.timers.remove(&(earlier_ms, slot));
+                let due_at = io.now + u64::from(ms);
+                if let Some(earlier) = self.slots.due_at.insert(slot, due_at) {
+                    self.slots.timers.remove(&(earlier, slot));
                 }
-                self.slots.timers.insert((due_ms, slot), ms);
+                self.slots.timers.insert((due_at, slot), ms);
                 return;
             }
         };
@@ -239,9 +242,9 @@ impl Coordinator {
     /// Runs the timers that are due. Also checks a few of the other nodes' slots in round-robin order: this node's copy
     /// of a slot may have fallen behind although the slot's row has not changed.
     pub(super) fn tick_slots(&mut self, io: &mut Io<'_>) {
-        while let Some(timer) = self.slots.timers.first_entry().filter(|timer| timer.key().0 <= io.now_ms) {
+        while let Some(timer) = self.slots.timers.first_entry().filter(|timer| timer.key().0 <= io.now) {
             let ((_, slot), ms) = timer.remove_entry();
-            self.slots.due_ms.remove(&slot);
+            self.slots.due_at.remove(&slot);
             if self.slots.get(slot).awaits_other_nodes() {
                 self.apply_slot_input(io, slot, Input::Timer(ms));
             }

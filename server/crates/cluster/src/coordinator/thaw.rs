@@ -11,7 +11,7 @@
 
 use std::collections::BTreeMap;
 
-use rondache_protocol::bus::identity::Identity;
+use rondache_protocol::{bus::identity::Identity, time::ComponentTime};
 
 use super::{Coordinator, Io, message::CoordinatorMessage};
 use crate::{ownership::Input, proof::Witnesses};
@@ -27,20 +27,20 @@ pub(super) struct FreezeRecovery {
     /// A recovery sends each member two `Fence` messages. This is the first one's number. The second has `round + 1`.
     round: u64,
     /// When the wait for the members' replies began. `None`: the wait has ended.
-    began_ms: Option<u64>,
+    began_at: Option<ComponentTime>,
     /// When to send the first `Fence` (again) to the members that have not replied.
-    due_ms: u64,
+    due_at: ComponentTime,
     /// When each member was last asked for its rows.
-    asked_ms: BTreeMap<Identity, u64>,
+    asked_at: BTreeMap<Identity, ComponentTime>,
     holds_requests: bool,
 }
 
 impl FreezeRecovery {
     /// Restarts the wait for the members' replies after a freeze. A member that has just come back may be able to
     /// confirm that this node's data is current.
-    pub(super) fn restart_witness_wait(&mut self, now_ms: u64) {
-        self.began_ms = Some(now_ms);
-        self.due_ms = now_ms;
+    pub(super) fn restart_witness_wait(&mut self, now: ComponentTime) {
+        self.began_at = Some(now);
+        self.due_at = now;
         self.witnesses.is_overdue = false;
     }
 }
@@ -54,7 +54,7 @@ impl Coordinator {
         let witnesses = Witnesses { known_before: known_before.clone(), ..Witnesses::default() };
         self.thaw =
             FreezeRecovery { witnesses, round: self.thaw.round + 2, holds_requests: true, ..FreezeRecovery::default() };
-        self.thaw.restart_witness_wait(io.now_ms);
+        self.thaw.restart_witness_wait(io.now);
         if is_long {
             (0..self.settings.slots).for_each(|slot| self.apply_slot_input(io, slot, Input::Thaw));
         }
@@ -82,21 +82,21 @@ impl Coordinator {
             return;
         }
 
-        let waited_ms = thaw.began_ms.map_or(WITNESS_TIMEOUT_MS, |began_ms| io.now_ms - began_ms);
+        let waited_ms = thaw.began_at.map_or(WITNESS_TIMEOUT_MS, |began_at| io.now - began_at);
         // Send nothing if the wait began just now. As long as the cluster thread's heartbeat is overdue, every call
         // into the coordinator counts as a new freeze and restarts the wait. Each would resend all `Fence` messages.
         if waited_ms == 0 {
             return;
         }
 
-        if io.now_ms >= thaw.due_ms {
-            thaw.due_ms = io.now_ms + waited_ms / 8;
+        if io.now >= thaw.due_at {
+            thaw.due_at = io.now + waited_ms / 8;
             let silent = self.members.others.iter().filter(|node| !thaw.witnesses.answered.contains(node));
             silent.for_each(|node| io.send(*node, CoordinatorMessage::Fence { round: thaw.round }));
         }
 
         thaw.witnesses.is_overdue = waited_ms >= WITNESS_TIMEOUT_MS;
-        if !thaw.witnesses.has_pending_answers(&self.members.others) && thaw.began_ms.take().is_some() {
+        if !thaw.witnesses.has_pending_answers(&self.members.others) && thaw.began_at.take().is_some() {
             thaw.holds_requests = false;
             for slot in 0..self.settings.slots {
                 if self.slots.get(slot).is_unproven_after_freeze() {
@@ -125,9 +125,9 @@ impl Coordinator {
     pub(super) fn on_fence_reply(&mut self, io: &mut Io<'_>, from: Identity, round: u64) {
         let thaw = &mut self.thaw;
         if round == thaw.round
-            && thaw.asked_ms.get(&from).is_none_or(|at_ms| io.now_ms >= at_ms + ROW_REQUEST_INTERVAL_MS)
+            && thaw.asked_at.get(&from).is_none_or(|&asked_at| io.now >= asked_at + ROW_REQUEST_INTERVAL_MS)
         {
-            thaw.asked_ms.insert(from, io.now_ms);
+            thaw.asked_at.insert(from, io.now);
             self.send_digest(io, from);
             io.send(from, CoordinatorMessage::Fence { round: round + 1 });
         } else if round == thaw.round + 1 && !thaw.witnesses.answered.contains(&from) {

@@ -21,7 +21,10 @@ use std::{
 };
 
 use foca::{Member as FocaMember, State};
-use rondache_protocol::bus::identity::{Identity, NodeId};
+use rondache_protocol::{
+    bus::identity::{Identity, NodeId},
+    time::ComponentTime,
+};
 
 use super::{
     Membership, Output,
@@ -40,26 +43,24 @@ const NOTIFIED_SUSPECTS_MAX: usize = 16;
 /// Recent reports of refused connections, keyed by refusing member and reporter. Bound: one entry per pair of members.
 #[derive(Debug, Default)]
 pub(super) struct RefusedConnectionReports {
-    found_ms: HashMap<(Identity, Identity), u64>,
+    found_at: HashMap<(Identity, Identity), ComponentTime>,
 }
 
 impl RefusedConnectionReports {
     /// Records that `of` has refused a connection from `by`. Returns whether this report is new.
-    pub(super) fn add(&mut self, of: Identity, by: Identity, now_ms: u64) -> bool {
-        self.found_ms.retain(|_, at_ms| now_ms.saturating_sub(*at_ms) < REFUSAL_REPORT_LIFETIME_MS);
-        self.found_ms.insert((of, by), now_ms).is_none()
+    pub(super) fn add(&mut self, of: Identity, by: Identity, now: ComponentTime) -> bool {
+        self.found_at.retain(|_, time| now.ms_since(*time) < REFUSAL_REPORT_LIFETIME_MS);
+        self.found_at.insert((of, by), now).is_none()
     }
 
     /// Whether `by` has reported that `of` refuses connections.
     fn has_report(&self, of: Identity, by: Identity) -> bool {
-        self.found_ms.contains_key(&(of, by))
+        self.found_at.contains_key(&(of, by))
     }
 
     /// Whether any member has recently reported that `of` refuses connections.
-    pub(super) fn has_recent_report(&self, of: Identity, now_ms: u64) -> bool {
-        self.found_ms
-            .iter()
-            .any(|((found, _), at_ms)| *found == of && now_ms.saturating_sub(*at_ms) < REFUSAL_REPORT_LIFETIME_MS)
+    pub(super) fn has_recent_report(&self, of: Identity, now: ComponentTime) -> bool {
+        self.found_at.iter().any(|((found, _), time)| *found == of && now.ms_since(*time) < REFUSAL_REPORT_LIFETIME_MS)
     }
 
     /// Whether `of` is dead: it has refused connections from two members. If no other member can check, a refusal to
@@ -77,23 +78,23 @@ impl RefusedConnectionReports {
 
     /// Drops the refusal reports about a member that has come back.
     pub(super) fn forget(&mut self, of: Identity) {
-        self.found_ms.retain(|(found, _), _| *found != of);
+        self.found_at.retain(|(found, _), _| *found != of);
     }
 }
 
 impl Membership {
     /// Reports that a connection to `of` was refused, or that another node listens at its address.
-    pub fn on_connection_refused(&mut self, now_ms: u64, of: Identity) {
-        self.advance_clock(now_ms);
+    pub fn on_connection_refused(&mut self, now: ComponentTime, of: Identity) {
+        self.advance_clock(now);
         let by = self.me.identity;
         if self.is_live(&of) {
-            if self.directory.with(|known| known.refusals.add(of, by, now_ms)) {
+            if self.directory.with(|known| known.refusals.add(of, by, now)) {
                 self.broadcast(&GossipItem::Refuses { of, by });
                 let _ = self.foca.gossip(&mut self.runtime);
             }
             self.declare_dead_if_confirmed(of);
         } else if self.me.is_leaving {
-            self.directory.with(|known| known.refusals.add(of, by, now_ms));
+            self.directory.with(|known| known.refusals.add(of, by, now));
         }
         self.process_pending_events();
     }
@@ -158,7 +159,7 @@ impl Membership {
 #[derive(Clone, Copy, Debug)]
 struct LiveMember {
     gossip_id: GossipId,
-    suspect_since_ms: Option<u64>,
+    suspect_since: Option<ComponentTime>,
 }
 
 /// Reports of deaths that this node does not believe yet. At most one entry per member.
@@ -166,7 +167,7 @@ struct LiveMember {
 pub(super) struct ReportedDeaths {
     living: BTreeMap<NodeId, LiveMember>,
     /// For each member: the `GossipId::freshness` of the id that was reported dead, and the time of the first report.
-    reported: BTreeMap<NodeId, ((u64, u32), u64)>,
+    reported: BTreeMap<NodeId, ((u64, u32), ComponentTime)>,
     /// For how long this node must have suspected a member before it believes the report (ms).
     suspicion_ms_min: u64,
 }
@@ -177,45 +178,42 @@ impl ReportedDeaths {
     pub(super) fn refresh<'a>(&mut self, living: impl Iterator<Item = &'a MemberState>, suspicion_min: Duration) {
         self.suspicion_ms_min = suspicion_min.as_millis() as u64;
         let living = living.map(|state| {
-            let MemberState { gossip_id, suspect_since_ms, .. } = *state;
-            (gossip_id.identity.id, LiveMember { gossip_id, suspect_since_ms })
+            let MemberState { gossip_id, suspect_since, .. } = *state;
+            (gossip_id.identity.id, LiveMember { gossip_id, suspect_since })
         });
         self.living = living.collect();
     }
 
     /// Returns whether a reported death counts only as a suspicion. If so, remembers the report for `take_confirmed`.
-    pub(super) fn downgrade_to_suspicion(&mut self, dead: GossipId, now_ms: u64) -> bool {
+    pub(super) fn downgrade_to_suspicion(&mut self, dead: GossipId, now: ComponentTime) -> bool {
         let suspicion_ms_min = self.suspicion_ms_min;
         let Some(living) = self.living.get(&dead.identity.id) else { return false };
         let is_outdated = dead.freshness() < living.gossip_id.freshness();
-        let is_suspect =
-            living.suspect_since_ms.is_some_and(|since_ms| now_ms.saturating_sub(since_ms) >= suspicion_ms_min);
+        let is_suspect = living.suspect_since.is_some_and(|since| now.ms_since(since) >= suspicion_ms_min);
         if is_outdated || (is_suspect && dead.freshness() == living.gossip_id.freshness()) {
             return false;
         }
 
-        let reported = self.reported.entry(dead.identity.id).or_insert((dead.freshness(), now_ms));
+        let reported = self.reported.entry(dead.identity.id).or_insert((dead.freshness(), now));
         if reported.0 != dead.freshness() {
-            *reported = (dead.freshness(), now_ms);
+            *reported = (dead.freshness(), now);
         }
         true
     }
 
     /// Takes the members that were reported dead and have been suspect for long enough: they are dead.
-    pub(super) fn take_confirmed(&mut self, now_ms: u64) -> Vec<GossipId> {
+    pub(super) fn take_confirmed(&mut self, now: ComponentTime) -> Vec<GossipId> {
         let suspicion_ms_min = self.suspicion_ms_min;
         let mut confirmed = Vec::new();
-        self.reported.retain(|id, (freshness, reported_ms)| {
+        self.reported.retain(|id, (freshness, reported_at)| {
             let Some(living) = self.living.get(id).filter(|living| living.gossip_id.freshness() <= *freshness) else {
                 return false;
             };
 
-            let is_young = now_ms.saturating_sub(*reported_ms) < suspicion_ms_min;
+            let is_young = now.ms_since(*reported_at) < suspicion_ms_min;
             let is_same = living.gossip_id.freshness() == *freshness;
-            match living.suspect_since_ms.filter(|_| is_same) {
-                Some(since_ms) if now_ms.saturating_sub(since_ms) >= suspicion_ms_min => {
-                    confirmed.push(living.gossip_id)
-                }
+            match living.suspect_since.filter(|_| is_same) {
+                Some(since) if now.ms_since(since) >= suspicion_ms_min => confirmed.push(living.gossip_id),
                 Some(_) => return true,
                 // Keep a recent report: this node may soon suspect the member itself.
                 None => return is_young,
@@ -232,6 +230,10 @@ mod tests {
 
     use super::*;
 
+    const fn at_ms(ms: u64) -> ComponentTime {
+        ComponentTime::from_ms(ms)
+    }
+
     fn node(id: u128) -> Identity {
         Identity { generation: 1, id: NodeId(id) }
     }
@@ -239,7 +241,7 @@ mod tests {
     #[test]
     fn one_finding_is_enough_if_no_other_member_can_check() {
         let mut refusals = RefusedConnectionReports::default();
-        refusals.add(node(2), node(1), 0);
+        refusals.add(node(2), node(1), ComponentTime::ZERO);
         assert!(refusals.is_death_confirmed(node(2), node(1), [].into_iter()));
         assert!(!refusals.is_death_confirmed(node(2), node(1), [node(3)].into_iter()));
     }
@@ -247,34 +249,34 @@ mod tests {
     #[test]
     fn two_findings_are_needed_if_there_are_more_members() {
         let mut refusals = RefusedConnectionReports::default();
-        refusals.add(node(2), node(1), 0);
-        refusals.add(node(2), node(4), 10);
+        refusals.add(node(2), node(1), ComponentTime::ZERO);
+        refusals.add(node(2), node(4), at_ms(10));
         assert!(refusals.is_death_confirmed(node(2), node(1), [node(3), node(4)].into_iter()));
     }
 
     #[test]
     fn finding_of_a_member_that_refuses_itself_is_not_needed() {
         let mut refusals = RefusedConnectionReports::default();
-        refusals.add(node(2), node(1), 0);
-        refusals.add(node(3), node(1), 0);
+        refusals.add(node(2), node(1), ComponentTime::ZERO);
+        refusals.add(node(3), node(1), ComponentTime::ZERO);
         assert!(refusals.is_death_confirmed(node(2), node(1), [node(3)].into_iter()));
     }
 
     #[test]
     fn old_findings_do_not_count() {
         let mut refusals = RefusedConnectionReports::default();
-        refusals.add(node(2), node(1), 0);
-        refusals.add(node(2), node(4), REFUSAL_REPORT_LIFETIME_MS);
+        refusals.add(node(2), node(1), ComponentTime::ZERO);
+        refusals.add(node(2), node(4), at_ms(REFUSAL_REPORT_LIFETIME_MS));
         assert!(!refusals.is_death_confirmed(node(2), node(1), [node(3), node(4)].into_iter()));
     }
 
-    fn state(renewal: u32, suspect_since_ms: Option<u64>) -> MemberState {
+    fn state(renewal: u32, suspect_since: Option<ComponentTime>) -> MemberState {
         let identity = Identity { generation: 1, id: NodeId(2) };
         let bus = SocketAddr::from(([127, 0, 0, 1], 1));
         MemberState {
             gossip_id: GossipId { identity, renewal, bus },
-            suspect_since_ms,
-            dead_since_ms: None,
+            suspect_since,
+            dead_since: None,
             has_refused: false,
         }
     }
@@ -289,28 +291,31 @@ mod tests {
     fn reported_death_is_dropped_if_the_member_stays_healthy() {
         let member = state(0, None);
         let mut reported_deaths = reported_deaths(&member);
-        assert!(reported_deaths.downgrade_to_suspicion(member.gossip_id, 1_000));
-        assert!(reported_deaths.take_confirmed(1_500).is_empty());
-        assert!(reported_deaths.take_confirmed(2_000).is_empty());
+        assert!(reported_deaths.downgrade_to_suspicion(member.gossip_id, at_ms(1_000)));
+        assert!(reported_deaths.take_confirmed(at_ms(1_500)).is_empty());
+        assert!(reported_deaths.take_confirmed(at_ms(2_000)).is_empty());
         assert!(reported_deaths.reported.is_empty());
     }
 
     #[test]
     fn reported_death_of_a_suspect_is_believed_after_a_while() {
-        let member = state(0, Some(900));
+        let member = state(0, Some(at_ms(900)));
         let mut reported_deaths = reported_deaths(&member);
-        assert!(reported_deaths.downgrade_to_suspicion(member.gossip_id, 1_000));
-        assert!(reported_deaths.take_confirmed(1_400).is_empty());
-        assert!(!reported_deaths.downgrade_to_suspicion(member.gossip_id, 1_500));
-        assert_eq!(reported_deaths.take_confirmed(1_500), [member.gossip_id]);
+        assert!(reported_deaths.downgrade_to_suspicion(member.gossip_id, at_ms(1_000)));
+        assert!(reported_deaths.take_confirmed(at_ms(1_400)).is_empty());
+        assert!(!reported_deaths.downgrade_to_suspicion(member.gossip_id, at_ms(1_500)));
+        assert_eq!(reported_deaths.take_confirmed(at_ms(1_500)), [member.gossip_id]);
     }
 
     #[test]
     fn death_of_an_earlier_renewal_is_ignored() {
-        let mut reported_deaths = reported_deaths(&state(1, Some(0)));
-        assert!(!reported_deaths.downgrade_to_suspicion(state(0, None).gossip_id, 5_000), "gossip drops it by itself");
+        let mut reported_deaths = reported_deaths(&state(1, Some(ComponentTime::ZERO)));
         assert!(
-            reported_deaths.downgrade_to_suspicion(state(2, None).gossip_id, 5_000),
+            !reported_deaths.downgrade_to_suspicion(state(0, None).gossip_id, at_ms(5_000)),
+            "gossip drops it by itself"
+        );
+        assert!(
+            reported_deaths.downgrade_to_suspicion(state(2, None).gossip_id, at_ms(5_000)),
             "its suspicion was of an earlier one"
         );
     }

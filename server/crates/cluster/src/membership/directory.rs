@@ -4,10 +4,13 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use foca::{BroadcastHandler, Invalidates, State};
 use parking_lot::Mutex;
-use rondache_protocol::bus::{
-    codec::{self, CodecError},
-    hello::NAME_LEN_MAX,
-    identity::{Identity, NodeId},
+use rondache_protocol::{
+    bus::{
+        codec::{self, CodecError},
+        hello::NAME_LEN_MAX,
+        identity::{Identity, NodeId},
+    },
+    time::ComponentTime,
 };
 use serde::{Deserialize, Serialize};
 
@@ -68,7 +71,7 @@ pub(super) struct Directory(Arc<Mutex<DirectoryState>>);
 #[derive(Debug)]
 pub(super) struct DirectoryState {
     me: NodeId,
-    pub(super) now_ms: u64,
+    pub(super) now: ComponentTime,
     pub(super) infos: BTreeMap<NodeId, MemberInfo>,
     pub(super) refusals: RefusedConnectionReports,
     pub(super) reported_deaths: ReportedDeaths,
@@ -84,7 +87,7 @@ impl Directory {
     pub(super) fn new(me: NodeId) -> Self {
         Self(Arc::new(Mutex::new(DirectoryState {
             me,
-            now_ms: 0,
+            now: ComponentTime::ZERO,
             infos: BTreeMap::new(),
             refusals: RefusedConnectionReports::default(),
             reported_deaths: ReportedDeaths::default(),
@@ -118,7 +121,7 @@ impl DirectoryState {
     /// expected.
     pub(super) fn treats_as_suspicion(&mut self, dead: GossipId) -> bool {
         let is_leaving = self.infos.get(&dead.identity.id).is_some_and(|info| info.is_leaving);
-        dead.identity.id != self.me && !is_leaving && self.reported_deaths.downgrade_to_suspicion(dead, self.now_ms)
+        dead.identity.id != self.me && !is_leaving && self.reported_deaths.downgrade_to_suspicion(dead, self.now)
     }
 }
 
@@ -150,8 +153,8 @@ impl BroadcastHandler<GossipId> for Directory {
                 Ok(is_new.then_some(GossipItemKey::Info(info.identity.id)))
             }
             GossipItem::Refuses { of, by } => {
-                let now_ms = known.now_ms;
-                let is_new = sender.is_none() || known.refusals.add(of, by, now_ms);
+                let now = known.now;
+                let is_new = sender.is_none() || known.refusals.add(of, by, now);
                 if is_new && sender.is_some() {
                     known.refusing.push(of);
                 }
@@ -168,15 +171,15 @@ const DEPARTED_MEMBER_RETENTION: Duration = Duration::from_secs(10);
 #[derive(Clone, Copy, Debug)]
 pub(super) struct MemberState {
     pub(super) gossip_id: GossipId,
-    pub(super) suspect_since_ms: Option<u64>,
-    pub(super) dead_since_ms: Option<u64>,
+    pub(super) suspect_since: Option<ComponentTime>,
+    pub(super) dead_since: Option<ComponentTime>,
     /// Whether the member's address has refused a connection around the time of its death.
     pub(super) has_refused: bool,
 }
 
 impl MemberState {
     pub(super) fn health(&self) -> Health {
-        match (self.dead_since_ms, self.suspect_since_ms) {
+        match (self.dead_since, self.suspect_since) {
             (Some(_), _) if self.has_refused => Health::Ended,
             (Some(_), _) => Health::Dead,
             (None, Some(_)) => Health::Suspect,
@@ -185,7 +188,7 @@ impl MemberState {
     }
 
     pub(super) fn is_live(&self) -> bool {
-        self.dead_since_ms.is_none()
+        self.dead_since.is_none()
     }
 }
 
@@ -214,19 +217,18 @@ impl MemberStates {
         self.has_changed = true;
         self.all.insert(
             gossip_id.identity.id,
-            MemberState { gossip_id, suspect_since_ms: None, dead_since_ms: None, has_refused: false },
+            MemberState { gossip_id, suspect_since: None, dead_since: None, has_refused: false },
         );
     }
 
-    pub(super) fn mark_dead(&mut self, gossip_id: GossipId, since_ms: u64) {
-        let state =
-            MemberState { gossip_id, suspect_since_ms: None, dead_since_ms: Some(since_ms), has_refused: false };
+    pub(super) fn mark_dead(&mut self, gossip_id: GossipId, since: ComponentTime) {
+        let state = MemberState { gossip_id, suspect_since: None, dead_since: Some(since), has_refused: false };
         self.has_changed = true;
         let known = self.all.entry(gossip_id.identity.id).or_insert(state);
         if known.gossip_id.freshness() <= gossip_id.freshness() {
-            let dead_since_ms = Some(known.dead_since_ms.unwrap_or(since_ms).min(since_ms));
+            let dead_since = Some(known.dead_since.unwrap_or(since).min(since));
             let has_refused = known.has_refused && known.gossip_id.identity == gossip_id.identity;
-            *known = MemberState { dead_since_ms, has_refused, ..state };
+            *known = MemberState { dead_since, has_refused, ..state };
         }
     }
 
@@ -246,12 +248,16 @@ impl MemberStates {
     }
 
     /// Copies from foca which members are suspect.
-    pub(super) fn mark_suspects<'a>(&mut self, members: impl Iterator<Item = &'a foca::Member<GossipId>>, now_ms: u64) {
+    pub(super) fn mark_suspects<'a>(
+        &mut self,
+        members: impl Iterator<Item = &'a foca::Member<GossipId>>,
+        now: ComponentTime,
+    ) {
         for member in members {
             if let Some(state) = self.all.get_mut(&member.id().identity.id) {
                 let is_suspect = member.state() == State::Suspect;
-                self.has_changed |= state.suspect_since_ms.is_some() != is_suspect;
-                state.suspect_since_ms = is_suspect.then(|| state.suspect_since_ms.unwrap_or(now_ms));
+                self.has_changed |= state.suspect_since.is_some() != is_suspect;
+                state.suspect_since = is_suspect.then(|| state.suspect_since.unwrap_or(now));
             }
         }
     }
@@ -265,7 +271,7 @@ impl MemberStates {
         &mut self,
         infos: &BTreeMap<NodeId, MemberInfo>,
         forget_after: Duration,
-        now_ms: u64,
+        now: ComponentTime,
         must_keep: impl Fn(&NodeId) -> bool,
     ) -> Vec<NodeId> {
         let dead = self.all.iter().filter(|(_, state)| !state.is_live()).filter_map(|(id, _)| infos.get(id));
@@ -275,8 +281,7 @@ impl MemberStates {
 
         let is_over = |(id, state): (&NodeId, &MemberState)| {
             let forget_after_ms = forget_after_ms(infos.get(id), forget_after);
-            let is_over =
-                state.dead_since_ms.is_some_and(|since_ms| now_ms.saturating_sub(since_ms) >= forget_after_ms);
+            let is_over = state.dead_since.is_some_and(|since| now.ms_since(since) >= forget_after_ms);
             (is_over && !must_keep(id) || succeeded.contains(id)).then_some(*id)
         };
         let over: Vec<NodeId> = self.all.iter().filter_map(is_over).collect();

@@ -10,7 +10,10 @@
 use std::collections::BTreeMap;
 
 use foca::{Member as FocaMember, State};
-use rondache_protocol::bus::identity::{Identity, NodeId};
+use rondache_protocol::{
+    bus::identity::{Identity, NodeId},
+    time::ComponentTime,
+};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -104,12 +107,12 @@ pub(super) fn digest<'a>(summaries: impl Iterator<Item = &'a Summary>) -> u64 {
 
 impl Membership {
     /// Handles a message of a push-pull, or a suspicion of this node.
-    pub fn on_exchange(&mut self, now_ms: u64, from: Identity, message: Exchange) {
+    pub fn on_exchange(&mut self, now: ComponentTime, from: Identity, message: Exchange) {
         if self.departure_ticks.is_some() {
             return;
         }
 
-        self.advance_clock(now_ms);
+        self.advance_clock(now);
         match message {
             Exchange::Digest(theirs) => {
                 let summaries = self.summaries();
@@ -139,14 +142,14 @@ impl Membership {
 
     /// All members that this node knows, itself included. A joining node gets this list.
     pub fn member_records(&self) -> Vec<MemberRecord> {
-        let now_ms = self.runtime.now_ms;
+        let now = self.runtime.now;
         let mut entries = self.directory.with(|known| {
             let entry = |state: &MemberState| {
                 let info = known.infos.get(&state.gossip_id.identity.id)?;
                 (info.identity == state.gossip_id.identity).then(|| MemberRecord {
                     info: info.clone(),
                     renewal: state.gossip_id.renewal,
-                    dead_for_ms: state.dead_since_ms.map(|since_ms| now_ms.saturating_sub(since_ms)),
+                    dead_for_ms: state.dead_since.map(|since| now.ms_since(since)),
                 })
             };
             self.states.all().filter_map(entry).collect::<Vec<_>>()
@@ -161,7 +164,7 @@ impl Membership {
     /// Merges a member record received from another node. With `is_new`, also gossips that member's state onwards.
     pub(super) fn merge_member_record(&mut self, entry: MemberRecord, is_new: bool) {
         let MemberRecord { info, renewal, dead_for_ms } = entry;
-        let now_ms = self.runtime.now_ms;
+        let now = self.runtime.now;
         if check_name_lengths(&info).is_err() {
             return;
         }
@@ -187,7 +190,7 @@ impl Membership {
             && info.identity.id != self.me.identity.id
         {
             // Record the death here: foca, the SWIM library, reports none for a member that it has never seen alive.
-            self.states.mark_dead(gossip_id, now_ms.saturating_sub(dead_ms));
+            self.states.mark_dead(gossip_id, now.saturating_sub(dead_ms));
         }
     }
 

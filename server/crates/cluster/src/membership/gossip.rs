@@ -11,7 +11,10 @@ use std::{
 
 use bytes::{Buf, BufMut};
 use foca::{Config, Header, Member, Message, Notification, OwnedNotification, PeriodicParams, Runtime, State, Timer};
-use rondache_protocol::bus::identity::{Identity, NodeId};
+use rondache_protocol::{
+    bus::identity::{Identity, NodeId},
+    time::ComponentTime,
+};
 
 use super::{
     directory::Directory,
@@ -219,36 +222,36 @@ fn get_gossip_id(buf: &mut impl Buf) -> Result<GossipId, GossipError> {
 /// Collects the datagrams, notifications and timers that foca, the SWIM library, produces.
 #[derive(Debug, Default)]
 pub(super) struct FocaRuntime {
-    pub(super) now_ms: u64,
+    pub(super) now: ComponentTime,
     pub(super) datagrams: Vec<(SocketAddr, Vec<u8>)>,
     pub(super) notifications: Vec<OwnedNotification<GossipId>>,
     /// Ordered by due time, then as foca orders simultaneous timers, then by insertion.
-    timers: BinaryHeap<Reverse<(u64, Timer<GossipId>, u64)>>,
+    timers: BinaryHeap<Reverse<(ComponentTime, Timer<GossipId>, u64)>>,
     timers_set: u64,
 }
 
 impl FocaRuntime {
-    pub(super) fn new(now_ms: u64) -> Self {
-        Self { now_ms, ..Self::default() }
+    pub(super) fn new(now: ComponentTime) -> Self {
+        Self { now, ..Self::default() }
     }
 
     /// Takes a timer that is due.
     pub(super) fn pop_due_timer(&mut self) -> Option<Timer<GossipId>> {
-        if self.timers.peek()?.0.0 > self.now_ms {
+        if self.timers.peek()?.0.0 > self.now {
             return None;
         }
         self.timers.pop().map(|Reverse((_, timer, _))| timer)
     }
 
     /// When the next timer is due.
-    pub(super) fn next_due_ms(&self) -> Option<u64> {
-        self.timers.peek().map(|Reverse((due_ms, _, _))| *due_ms)
+    pub(super) fn next_due(&self) -> Option<ComponentTime> {
+        self.timers.peek().map(|Reverse((due_at, _, _))| *due_at)
     }
 
     /// Delays all timers by `by_ms`.
     pub(super) fn postpone_timers(&mut self, by_ms: u64) {
         let timers = std::mem::take(&mut self.timers).into_iter();
-        self.timers = timers.map(|Reverse((due_ms, timer, index))| Reverse((due_ms + by_ms, timer, index))).collect();
+        self.timers = timers.map(|Reverse((due_at, timer, index))| Reverse((due_at + by_ms, timer, index))).collect();
     }
 }
 
@@ -263,7 +266,7 @@ impl Runtime<GossipId> for FocaRuntime {
 
     fn submit_after(&mut self, event: Timer<GossipId>, after: Duration) {
         self.timers_set += 1;
-        self.timers.push(Reverse((self.now_ms + after.as_millis() as u64, event, self.timers_set)));
+        self.timers.push(Reverse((self.now + after.as_millis() as u64, event, self.timers_set)));
     }
 }
 
@@ -368,8 +371,8 @@ mod tests {
         let news = [id_bytes(3), vec![0, 5, 0]].concat();
         let ping = [id_bytes(2), vec![0, 0], id_bytes(1), vec![0, 7], vec![0, 1], news.clone()].concat();
         let ack = [id_bytes(1), vec![0, 0], id_bytes(2), vec![1, 7]].concat();
-        let mut membership = Membership::new(info(1, 1), GossipSettings::default(), 1, 0);
-        membership.on_gossip_payload(0, &ping).unwrap();
+        let mut membership = Membership::new(info(1, 1), GossipSettings::default(), 1, ComponentTime::ZERO);
+        membership.on_gossip_payload(ComponentTime::ZERO, &ping).unwrap();
         let is_ack = |payload: &[u8]| payload.starts_with(&ack) && payload.windows(news.len()).any(|part| part == news);
         let outputs = membership.take_outputs();
         assert!(outputs.iter().any(|output| matches!(output, Output::Datagram { payload, .. } if is_ack(payload))));

@@ -27,9 +27,12 @@ use std::{net::SocketAddr, sync::Arc};
 
 use foca::{Foca, Member as FocaMember, OwnedNotification, State, Timer};
 use rand::{SeedableRng, rngs::StdRng};
-use rondache_protocol::bus::{
-    codec,
-    identity::{Identity, NodeId},
+use rondache_protocol::{
+    bus::{
+        codec,
+        identity::{Identity, NodeId},
+    },
+    time::ComponentTime,
 };
 
 pub use self::directory::GossipItem;
@@ -73,11 +76,11 @@ pub struct Membership {
     tuning: GossipSettings,
     configured_members: usize,
     rng: fastrand::Rng,
-    exchange_due_ms: u64,
-    announce_due_ms: u64,
-    maintenance_due_ms: u64,
-    suspects_due_ms: u64,
-    keeps_missing_until_ms: u64,
+    exchange_due_at: ComponentTime,
+    announce_due_at: ComponentTime,
+    maintenance_due_at: ComponentTime,
+    suspects_due_at: ComponentTime,
+    keeps_missing_until: ComponentTime,
     refuted_deaths: u64,
     /// Ticks left in which this node gossips its departure. `None`: it has not left.
     departure_ticks: Option<u32>,
@@ -91,7 +94,7 @@ impl std::fmt::Debug for Membership {
 
 impl Membership {
     /// A cluster of this node alone. `seed` determines all random choices.
-    pub fn new(me: MemberInfo, tuning: GossipSettings, seed: u64, now_ms: u64) -> Self {
+    pub fn new(me: MemberInfo, tuning: GossipSettings, seed: u64, now: ComponentTime) -> Self {
         let gossip_id = GossipId { identity: me.identity, renewal: 0, bus: without_scope(me.addrs.bus) };
         let directory = Directory::new(me.identity.id);
         let config = gossip::foca_config(1, &tuning);
@@ -102,7 +105,7 @@ impl Membership {
         let mut this = Self {
             foca,
             directory,
-            runtime: FocaRuntime::new(now_ms),
+            runtime: FocaRuntime::new(now),
             outputs: Vec::new(),
             states: MemberStates::default(),
             me,
@@ -111,11 +114,11 @@ impl Membership {
             tuning,
             configured_members: 1,
             rng: fastrand::Rng::with_seed(seed),
-            exchange_due_ms: now_ms + PUSH_PULL_INTERVAL_MS,
-            announce_due_ms: now_ms,
-            maintenance_due_ms: now_ms,
-            suspects_due_ms: now_ms,
-            keeps_missing_until_ms: now_ms,
+            exchange_due_at: now + PUSH_PULL_INTERVAL_MS,
+            announce_due_at: now,
+            maintenance_due_at: now,
+            suspects_due_at: now,
+            keeps_missing_until: now,
             refuted_deaths: 0,
             departure_ticks: None,
         };
@@ -134,8 +137,8 @@ impl Membership {
     }
 
     /// Merges the `members` that a seed has sent, when this node joins or asks its seeds again.
-    pub fn on_seed_member_list(&mut self, now_ms: u64, members: Vec<MemberRecord>) {
-        self.advance_clock(now_ms);
+    pub fn on_seed_member_list(&mut self, now: ComponentTime, members: Vec<MemberRecord>) {
+        self.advance_clock(now);
         // Do not gossip the first list: the other members know it already, and it would fill this node's datagrams for
         // many seconds.
         let is_new = self.states.all().len() > 0;
@@ -147,11 +150,11 @@ impl Membership {
     /// Adds a node that joins the cluster through this node, and gossips its info. Returns `false` if this node has
     /// left, or its cluster has begun to stop. The new member would get no keys then, and keep the others from saving
     /// theirs.
-    pub fn on_joiner(&mut self, now_ms: u64, info: MemberInfo) -> bool {
+    pub fn on_joiner(&mut self, now: ComponentTime, info: MemberInfo) -> bool {
         if self.departure_ticks.is_some() || self.me.is_leaving && self.view().has_begun_to_stop() {
             return false;
         }
-        self.advance_clock(now_ms);
+        self.advance_clock(now);
         if check_name_lengths(&info).is_ok() {
             self.broadcast(&GossipItem::Info(info.clone()));
             self.merge_member_record(MemberRecord { info, renewal: 0, dead_for_ms: None }, true);
@@ -165,19 +168,19 @@ impl Membership {
     ///
     /// # Errors
     /// The payload is invalid.
-    pub fn on_gossip_payload(&mut self, now_ms: u64, payload: &[u8]) -> Result<(), InvalidGossip> {
+    pub fn on_gossip_payload(&mut self, now: ComponentTime, payload: &[u8]) -> Result<(), InvalidGossip> {
         if self.departure_ticks.is_some() {
             return Ok(());
         }
-        self.advance_clock(now_ms);
+        self.advance_clock(now);
         let handled = self.foca.handle_data(payload, &mut self.runtime);
         self.process_pending_events();
         handled.map_err(|error| InvalidGossip::new(&error))
     }
 
-    /// Runs the timers that are due. To be called at [`Membership::next_due_ms`].
-    pub fn tick(&mut self, now_ms: u64) {
-        self.advance_clock(now_ms);
+    /// Runs the timers that are due. To be called at [`Membership::next_due`].
+    pub fn tick(&mut self, now: ComponentTime) {
+        self.advance_clock(now);
         if let Some(departure_ticks) = &mut self.departure_ticks {
             if *departure_ticks > 0 {
                 *departure_ticks -= 1;
@@ -195,16 +198,16 @@ impl Membership {
             }
         }
 
-        if now_ms >= self.suspects_due_ms {
-            self.states.mark_suspects(self.foca.iter_membership_state(), now_ms);
+        if now >= self.suspects_due_at {
+            self.states.mark_suspects(self.foca.iter_membership_state(), now);
             // Looking at every member takes time, so it is done less often in a large cluster.
-            self.suspects_due_ms = now_ms + TICK_MS.max(self.states.all().len() as u64);
-            let confirmed = self.directory.with(|known| known.reported_deaths.take_confirmed(now_ms));
+            self.suspects_due_at = now + TICK_MS.max(self.states.all().len() as u64);
+            let confirmed = self.directory.with(|known| known.reported_deaths.take_confirmed(now));
             confirmed.into_iter().for_each(|gossip_id| self.declare_dead(gossip_id));
         }
 
-        if now_ms >= self.maintenance_due_ms {
-            self.maintenance_due_ms = now_ms + MAINTENANCE_INTERVAL_MS;
+        if now >= self.maintenance_due_at {
+            self.maintenance_due_at = now + MAINTENANCE_INTERVAL_MS;
             self.maintain();
         }
 
@@ -212,19 +215,19 @@ impl Membership {
     }
 
     /// When [`Membership::tick`] is to be called next.
-    pub fn next_due_ms(&self) -> u64 {
+    pub fn next_due(&self) -> ComponentTime {
         // A node that has announced its departure runs no timers, so they would stay due for ever.
         if self.departure_ticks == Some(0) {
-            return self.runtime.now_ms + TICK_MS;
+            return self.runtime.now + TICK_MS;
         }
         let is_alone = self.states.all().len() == 0 && self.departure_ticks.is_none();
-        let tick_ms = self.runtime.now_ms + if is_alone { MAINTENANCE_INTERVAL_MS } else { TICK_MS };
-        self.runtime.next_due_ms().map_or(tick_ms, |due_ms| due_ms.min(tick_ms))
+        let tick_at = self.runtime.now + if is_alone { MAINTENANCE_INTERVAL_MS } else { TICK_MS };
+        self.runtime.next_due().map_or(tick_at, |due_at| due_at.min(tick_at))
     }
 
     /// Changes this node's own info and gossips it. The identity cannot change.
-    pub fn update_own_info(&mut self, now_ms: u64, change: impl FnOnce(&mut MemberInfo)) {
-        self.advance_clock(now_ms);
+    pub fn update_own_info(&mut self, now: ComponentTime, change: impl FnOnce(&mut MemberInfo)) {
+        self.advance_clock(now);
         let before = self.me.clone();
         change(&mut self.me);
         self.me.identity = before.identity;
@@ -246,8 +249,8 @@ impl Membership {
 
     /// Leaves the cluster, after the node has handed over its slots. From now on it ignores what it receives. The
     /// caller keeps calling [`Membership::tick`] for a second, so that the other members learn of the departure.
-    pub fn depart(&mut self, now_ms: u64) {
-        self.advance_clock(now_ms);
+    pub fn depart(&mut self, now: ComponentTime) {
+        self.advance_clock(now);
         if let Err(error) = self.foca.leave_cluster(&mut self.runtime) {
             tracing::debug!(%error, "gossip: the departure could not be sent");
         }
@@ -257,8 +260,8 @@ impl Membership {
 
     /// Marks a dead member as having left, so that it no longer counts for the quorum size, and gossips that. Returns
     /// `false` if the member is not dead.
-    pub fn forget(&mut self, now_ms: u64, id: NodeId) -> bool {
-        self.advance_clock(now_ms);
+    pub fn forget(&mut self, now: ComponentTime, id: NodeId) -> bool {
+        self.advance_clock(now);
         let is_dead = self.states.get(id).is_some_and(|state| !state.is_live());
         let info = self.directory.with(|known| known.infos.get(&id).cloned()).filter(|_| is_dead);
         if let Some(info) = info.as_ref().filter(|info| !info.is_leaving) {
@@ -299,13 +302,13 @@ impl Membership {
 
     /// Sets the time, before any input is handled. If this node itself was frozen, postpones all timers, so that it
     /// does not suspect members whose replies it could not read.
-    fn advance_clock(&mut self, now_ms: u64) {
-        let gap_ms = now_ms.saturating_sub(self.runtime.now_ms);
+    fn advance_clock(&mut self, now: ComponentTime) {
+        let gap_ms = now.ms_since(self.runtime.now);
         if gap_ms > OWN_STALL_THRESHOLD_MS {
             self.runtime.postpone_timers(gap_ms - TICK_MS);
         }
-        self.runtime.now_ms = now_ms.max(self.runtime.now_ms);
-        self.directory.with(|known| known.now_ms = now_ms);
+        self.runtime.now = now.max(self.runtime.now);
+        self.directory.with(|known| known.now = now);
     }
 
     /// Runs after each input: handles the reported refusals and member changes, and moves queued datagrams to
@@ -360,7 +363,7 @@ impl Membership {
                 self.directory.with(|known| known.refusals.forget(gossip_id.identity));
                 self.states.mark_alive(gossip_id);
             }
-            OwnedNotification::MemberDown(gossip_id) => self.states.mark_dead(gossip_id, self.runtime.now_ms),
+            OwnedNotification::MemberDown(gossip_id) => self.states.mark_dead(gossip_id, self.runtime.now),
             OwnedNotification::Rename(_, gossip_id) => self.states.update_gossip_id(gossip_id),
             OwnedNotification::Rejoin(_) => {
                 self.refuted_deaths += 1;
@@ -428,16 +431,16 @@ impl Membership {
     /// Does the periodic work: forgets members that died long ago, adapts foca's settings to the cluster's size,
     /// requests missing infos, contacts suspect and dead members, and starts a push-pull if one is due.
     fn maintain(&mut self) {
-        let now_ms = self.runtime.now_ms;
+        let now = self.runtime.now;
         // Without a quorum, keep the missing members. A cut-off node that forgot them would form a quorum of its own.
         let view = self.view();
         let is_missing = |(_, standing): &(&Member, Standing)| matches!(standing, Standing::Missing | Standing::Ended);
         let missing = view.standings().filter(is_missing).map(|(member, _)| member.info.identity.id);
         if !view.has_quorum() {
             let suspicion_ms = gossip::suspicion_timeout(&self.tuning, view.members.len()).as_millis() as u64;
-            self.keeps_missing_until_ms = now_ms + STEADY_QUORUM_MS.max(3 * suspicion_ms);
+            self.keeps_missing_until = now + STEADY_QUORUM_MS.max(3 * suspicion_ms);
         }
-        let staying: Vec<NodeId> = missing.filter(|_| now_ms < self.keeps_missing_until_ms).collect();
+        let staying: Vec<NodeId> = missing.filter(|_| now < self.keeps_missing_until).collect();
 
         if self.me.is_leaving {
             // Try to connect to the dead members, to learn whether their processes have ended. The last node to leave
@@ -447,9 +450,9 @@ impl Membership {
         }
 
         self.directory.with(|known| {
-            self.states.record_refused_connections(|member| known.refusals.has_recent_report(member, now_ms));
+            self.states.record_refused_connections(|member| known.refusals.has_recent_report(member, now));
             let forgotten =
-                self.states.forget_long_dead(&known.infos, self.tuning.forget_after, now_ms, |id| staying.contains(id));
+                self.states.forget_long_dead(&known.infos, self.tuning.forget_after, now, |id| staying.contains(id));
             forgotten.iter().for_each(|id| drop(known.infos.remove(id)));
         });
 
@@ -464,8 +467,8 @@ impl Membership {
         self.notify_suspects();
         self.announce_if_isolated();
 
-        if now_ms >= self.exchange_due_ms {
-            self.exchange_due_ms = now_ms + PUSH_PULL_INTERVAL_MS + self.rng.u64(..PUSH_PULL_INTERVAL_MS / 2);
+        if now >= self.exchange_due_at {
+            self.exchange_due_at = now + PUSH_PULL_INTERVAL_MS + self.rng.u64(..PUSH_PULL_INTERVAL_MS / 2);
             if let Some(to) = self.random_live_member() {
                 let message = Exchange::Digest(digest(self.summaries().iter()));
                 self.outputs.push(Output::Control { to, message });
@@ -477,11 +480,11 @@ impl Membership {
     /// Foca's own announcements to dead members are not enough: they stop when foca knows no live member, and after
     /// `forget-after`.
     fn announce_if_isolated(&mut self) {
-        let now_ms = self.runtime.now_ms;
-        if now_ms < self.announce_due_ms || self.view.has_quorum() && self.states.live().next().is_some() {
+        let now = self.runtime.now;
+        if now < self.announce_due_at || self.view.has_quorum() && self.states.live().next().is_some() {
             return;
         }
-        self.announce_due_ms = now_ms + gossip::ANNOUNCE_TO_DEAD_PERIOD.as_millis() as u64;
+        self.announce_due_at = now + gossip::ANNOUNCE_TO_DEAD_PERIOD.as_millis() as u64;
         self.announce_to_random_members();
     }
 

@@ -29,10 +29,13 @@ mod sent_changes;
 
 use std::sync::Arc;
 
-use rondache_protocol::bus::{
-    changes::{ChangeList, SENT_CHANGES_MAX},
-    identity::Identity,
-    replicate::SlotPosition,
+use rondache_protocol::{
+    bus::{
+        changes::{ChangeList, SENT_CHANGES_MAX},
+        identity::Identity,
+        replicate::SlotPosition,
+    },
+    time::ComponentTime,
 };
 use serde::{Deserialize, Serialize};
 
@@ -80,7 +83,7 @@ pub struct Context<'a> {
     /// This node.
     pub me: Identity,
     /// The time on a monotonic clock. Only the ages of changes depend on it: timeouts come as [`Input::Timer`].
-    pub now_ms: u64,
+    pub now: ComponentTime,
     /// Returns a node's standing, such as alive, missing or gone.
     pub standing: &'a dyn Fn(&Identity) -> Standing,
     /// The other live members.
@@ -331,7 +334,7 @@ impl Slot {
         row: &Row,
         to: Identity,
         storage: &dyn Storage,
-        now_ms: u64,
+        now: ComponentTime,
         is_alive: impl Fn(&Identity) -> bool,
     ) -> Option<Report> {
         let held = storage.local_data_state(row.slot)?;
@@ -342,10 +345,10 @@ impl Slot {
 
         let changes = if wants_in {
             let list = storage.change_list(row.slot, SENT_CHANGES_MAX)?;
-            self.sent_changes = SentChangeList::keep(&list, to, now_ms);
+            self.sent_changes = SentChangeList::keep(&list, to, now);
             Some(Arc::new(list))
         } else {
-            self.changes_owed_to(to).filter(|_| row.owner == to).map(|sent| sent.list_at(now_ms))
+            self.changes_owed_to(to).filter(|_| row.owner == to).map(|sent| sent.list_at(now))
         };
 
         let live_learners = row.learners.iter().copied().filter(is_alive).collect();
@@ -575,7 +578,8 @@ mod tests {
     fn sent_changes_are_kept_until_their_receiver_has_a_replica() {
         let [owner, third] = [2, 3].map(|id| info(id, 1).identity);
         let changes = vec![Change { hash: 1, seq: 1, age_ms: 0, db: 0, kind: Kind::Replace }];
-        let sent_changes = SentChangeList::keep(&ChangeList { changes, ..ChangeList::default() }, owner, 0);
+        let sent_changes =
+            SentChangeList::keep(&ChangeList { changes, ..ChangeList::default() }, owner, ComponentTime::ZERO);
         let mut slot = Slot { sent_changes, ..Slot::default() };
         for replicas in [vec![], vec![third]] {
             let mut row = Row { replicas, ..Row::first(0, owner, Claim::firm(1)) };
@@ -589,7 +593,7 @@ mod tests {
         let [me, others @ ..] = [1, 2, 3].map(|id| info(id, 1).identity);
         let context = Context {
             me,
-            now_ms: 0,
+            now: ComponentTime::ZERO,
             standing: &|node| if node.generation == 0 { Standing::Gone } else { Standing::Alive },
             others: &others,
             quorum: 2,

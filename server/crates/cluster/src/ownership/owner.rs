@@ -81,7 +81,7 @@ impl Step<'_> {
         self.update_whether_acks_count();
 
         self.push_storage_order(Order::Own { epoch: self.row.epoch, start, replicas: self.row.replicas.clone() });
-        self.out.extend(sent.map(|sent| Output::Order(Order::Merge(sent.list_at(self.context.now_ms)))));
+        self.out.extend(sent.map(|sent| Output::Order(Order::Merge(sent.list_at(self.context.now)))));
         self.out.push(Output::Broadcast);
     }
 

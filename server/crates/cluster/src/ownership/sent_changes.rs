@@ -6,7 +6,10 @@
 
 use std::sync::Arc;
 
-use rondache_protocol::bus::{changes::ChangeList, identity::Identity, replicate::SlotPosition};
+use rondache_protocol::{
+    bus::{changes::ChangeList, identity::Identity, replicate::SlotPosition},
+    time::ComponentTime,
+};
 
 use super::{Message, Output, Slot, Step};
 use crate::storage::Data;
@@ -22,19 +25,19 @@ pub(super) struct SentChangeList {
     owner: Identity,
     list: Arc<ChangeList>,
     /// The time that the list's ages refer to.
-    kept_at_ms: u64,
+    kept_at: ComponentTime,
 }
 
 impl SentChangeList {
     /// Stores those changes of `sent` that make older values on other nodes stale. Returns `None` if there are none.
-    pub(super) fn keep(sent: &ChangeList, owner: Identity, kept_at_ms: u64) -> Option<Box<Self>> {
+    pub(super) fn keep(sent: &ChangeList, owner: Identity, kept_at: ComponentTime) -> Option<Box<Self>> {
         let list = sent.without_data();
-        (!list.changes.is_empty()).then(|| Box::new(Self { owner, list: Arc::new(list), kept_at_ms }))
+        (!list.changes.is_empty()).then(|| Box::new(Self { owner, list: Arc::new(list), kept_at }))
     }
 
-    /// The list, with the ages that its changes have at `now_ms`.
-    pub(super) fn list_at(&self, now_ms: u64) -> Arc<ChangeList> {
-        let elapsed_ms = now_ms.saturating_sub(self.kept_at_ms).min(ADDED_AGE_MS_MAX) as u32;
+    /// The list, with the ages that its changes have at `now`.
+    pub(super) fn list_at(&self, now: ComponentTime) -> Arc<ChangeList> {
+        let elapsed_ms = now.ms_since(self.kept_at).min(ADDED_AGE_MS_MAX) as u32;
         let mut list = ChangeList::clone(&self.list);
         list.changes.iter_mut().for_each(|change| change.age_ms = change.age_ms.saturating_add(elapsed_ms));
         Arc::new(list)

@@ -449,7 +449,7 @@ fn run_or_forward_request(
         executor.served =
             Some(ForwardedRequestInfo { nth: served.ends.len(), retry: served.is_retry.then_some(served.age_ms) });
     } else if executor.ks.is_shielding() {
-        command_context.reader = session.shield_reader(patience, command_context.now_ms);
+        command_context.reader = session.shield_reader(patience, command_context.now);
     }
     executor.ks.begin_command(command_context);
 
@@ -472,7 +472,7 @@ fn run_or_forward_request(
         }
         (Outcome::Pending, _) => {
             if planned.index.is_some_and(is_read) {
-                session.read_wait.since_ms.get_or_insert(command_context.now_ms);
+                session.read_wait.since.get_or_insert(command_context.now);
             }
             return Some(BatchEnd::Before(DelayReason::Pending(retry_backoff(command_context.reader.waited_ms))));
         }
@@ -616,7 +616,7 @@ fn hash_and_prefetch_keys(
 /// Whether a client's batch has run so long that it must yield to other connections. Another node's batch never does.
 #[inline]
 fn is_client_turn_over(executor: &Executor<'_, '_>) -> bool {
-    !executor.conditions.caller.is_node() && clock::unix_ms() > executor.ks.now_ms() + YIELD_AFTER_MS
+    !executor.conditions.caller.is_node() && clock::unix_time() > executor.ks.now() + YIELD_AFTER_MS
 }
 
 fn run_inline_request(
@@ -682,8 +682,8 @@ impl Runner {
         out: &mut Vec<u8>,
         mut mode: BatchMode<'_>,
     ) -> BatchEnd {
-        let now_ms = clock::unix_ms();
-        session.client.note_activity(now_ms);
+        let now = clock::unix_time();
+        session.client.note_activity(now);
 
         let settings = &*self.settings;
         let caller = session.caller;
@@ -691,7 +691,7 @@ impl Runner {
         let options = Options {
             access_policy: settings.access_policy(),
             retention: if keeps_replies {
-                settings.cluster.write_id_retention(clock::boot_ms())
+                settings.cluster.write_id_retention(clock::boot_time())
             } else {
                 Retention::default()
             },
@@ -699,7 +699,7 @@ impl Runner {
             random: self.tools.scratch.rng.u64(..),
             ..Options::default()
         };
-        let mut ks = Keyspace::with_options(&node.store, &node.hub, CommandContext::background_at(now_ms), options);
+        let mut ks = Keyspace::with_options(&node.store, &node.hub, CommandContext::background_at(now), options);
 
         let mut executor = Executor::new(node, settings, &mut ks, &mut self.tools);
         let conditions = &mut executor.conditions;
@@ -707,7 +707,7 @@ impl Runner {
         conditions.is_clustered = mode.is_clustered();
         conditions.guards_writes = super::acks::writes_need_replication_checks(node, settings);
         conditions.reads_replicas = mode.reads_replicas(settings.cluster.read_from);
-        if node.pause.delays_writes(now_ms) {
+        if node.pause.delays_writes(now) {
             // Nothing may change during CLIENT PAUSE, so expired keys are only hidden.
             conditions.role = ExpiryRole::Replica;
             conditions.began_paused = true;

@@ -95,7 +95,7 @@ pub fn serve_blocked_after_background_work<'s>(node: &'s Node, ks: &mut Keyspace
 pub(super) fn serve_clients_of_ready_keys(executor: &mut Executor<'_, '_>) {
     executor.ks.release();
     // Advance the time by what the previous commands took, so that keys which expired meanwhile are not served.
-    executor.ks.begin_command(CommandContext::background_at(executor.ks.now_ms() + executor.timer.lap_ms()));
+    executor.ks.begin_command(CommandContext::background_at(executor.ks.now() + executor.timer.lap_ms()));
     while executor.ks.has_ready_keys() {
         for (db, bytes) in executor.ks.take_ready_keys() {
             serve_clients_blocked_on(executor, db, &bytes);
@@ -157,7 +157,7 @@ fn retry_blocked_command(executor: &mut Executor<'_, '_>, waiting: &BlockedComma
     executor.ks.hold_shards(&mut shards);
 
     executor.ks.begin_command(CommandContext {
-        now_ms: executor.ks.now_ms(),
+        now: executor.ks.now(),
         role: executor.conditions.role,
         ..waiting.command_context
     });
@@ -241,13 +241,13 @@ pub fn with_background_keyspace<R>(
     node: &Node,
     evict: impl FnOnce(&mut Keyspace<'_>, &Settings, &mut fastrand::Rng) -> R,
 ) -> Option<R> {
-    let now_ms = clock::unix_ms();
-    if !node.may_remove_keys(now_ms) {
+    let now = clock::unix_time();
+    if !node.may_remove_keys(now) {
         return None;
     }
 
     node.stay_awake();
-    let mut ks = Keyspace::new(&node.store, &node.hub, CommandContext::background_at(now_ms));
+    let mut ks = Keyspace::new(&node.store, &node.hub, CommandContext::background_at(now));
     let result = evict(&mut ks, &node.settings.load(), &mut fastrand::Rng::new());
 
     serve_blocked_after_background_work(node, &mut ks);

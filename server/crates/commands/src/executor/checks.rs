@@ -222,7 +222,7 @@ impl Executor<'_, '_> {
             || session.transaction.iter().flat_map(|open| open.specs()).any(|(spec, args)| may_write(spec, &args));
         let writes = || may_write(spec, args) || spec.connection == ConnectionEffect::Executes && queued();
         self.conditions.began_paused && writes()
-            || pause.may_be_active() && pause.delays_command(writes(), self.ks.now_ms())
+            || pause.may_be_active() && pause.delays_command(writes(), self.ks.now())
     }
 
     /// Refuses a command of a client that must log in first.

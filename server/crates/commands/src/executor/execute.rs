@@ -208,7 +208,7 @@ impl<'e, 's> Executor<'e, 's> {
             client_id,
             touch,
             role: self.conditions.role,
-            ..CommandContext::background_at(self.ks.now_ms())
+            ..CommandContext::background_at(self.ks.now())
         }
     }
 

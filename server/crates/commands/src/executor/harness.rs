@@ -19,6 +19,7 @@ use rondache_protocol::{
         request::{RequestLimits, RequestParser},
         writer::RespVersion,
     },
+    time::UnixTime,
 };
 use rondache_store::{
     keyspace::{CommandContext, ExpiryRole, Keyspace, Options},
@@ -32,7 +33,7 @@ use super::{
 };
 
 /// The time of commands, unless a test sets another.
-pub const NOW_MS: u64 = 1_700_000_000_000;
+pub const NOW: UnixTime = UnixTime::from_ms(1_700_000_000_000);
 
 /// A node with one connection. Its effects are recorded.
 pub struct Harness {
@@ -41,7 +42,7 @@ pub struct Harness {
     tools: ThreadResources,
     tap: EffectTap,
     /// The time of the next command.
-    pub now_ms: u64,
+    pub now: UnixTime,
     /// Whether the next command runs as on the owner, or as on a replica.
     pub role: ExpiryRole,
 }
@@ -52,8 +53,8 @@ impl Harness {
         let node = Node::new(settings);
         let tap = EffectTap::new(&node.store);
         let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        let session = Session::logged_in(node.clients.register(addr, addr, -1, NOW_MS));
-        Self { node, session, tools: ThreadResources::new(1), tap, now_ms: NOW_MS, role: ExpiryRole::Owner }
+        let session = Session::logged_in(node.clients.register(addr, addr, -1, NOW));
+        Self { node, session, tools: ThreadResources::new(1), tap, now: NOW, role: ExpiryRole::Owner }
     }
 
     /// A node whose connection is at the redirect port.
@@ -88,7 +89,7 @@ impl Harness {
     /// Runs the next commands as another client.
     pub fn switch_client(&mut self) {
         let addr = self.session.client.addr;
-        self.session = Session::logged_in(self.node.clients.register(addr, addr, -1, NOW_MS));
+        self.session = Session::logged_in(self.node.clients.register(addr, addr, -1, NOW));
     }
 
     /// Changes the client to RESP3.
@@ -121,14 +122,14 @@ impl Harness {
     }
 
     fn run_words(&mut self, words: &[&[u8]]) -> Vec<u8> {
-        let command_context = CommandContext { role: self.role, ..CommandContext::background_at(self.now_ms) };
+        let command_context = CommandContext { role: self.role, ..CommandContext::background_at(self.now) };
         run_on(&self.node, &mut self.session, &mut self.tools, words, command_context)
     }
 
     /// The reply to a write that another node has forwarded.
     pub fn run_forwarded(&mut self, words: &[&[u8]]) -> Vec<u8> {
         let write_id = Some(rondache_protocol::bus::identity::WriteId { origin: 1, number: 2 });
-        let command_context = CommandContext { write_id, ..CommandContext::background_at(self.now_ms) };
+        let command_context = CommandContext { write_id, ..CommandContext::background_at(self.now) };
         run_on(&self.node, &mut self.session, &mut self.tools, words, command_context)
     }
 
@@ -183,7 +184,7 @@ pub fn run_on(
         rules: Some(&settings.shield).filter(|_| command_context.role == ExpiryRole::Owner),
         retention: command_context
             .write_id
-            .map(|_| settings.cluster.write_id_retention(clock::boot_ms()))
+            .map(|_| settings.cluster.write_id_retention(clock::boot_time()))
             .unwrap_or_default(),
         ..Options::default()
     };

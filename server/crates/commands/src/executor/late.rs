@@ -24,7 +24,7 @@ impl Executor<'_, '_> {
     /// Whether the session's requests have waited while this node was away.
     #[inline(always)]
     pub(super) fn is_late(&self, session: &Session) -> bool {
-        self.conditions.is_clustered && session.input_since_ms < self.node.cluster.guard.away_until_ms()
+        self.conditions.is_clustered && session.input_since < self.node.cluster.guard.away_until()
     }
 
     /// Refuses a late write. A blocking one times out instead, unless its client is still waiting. `None`: the caller
@@ -58,9 +58,8 @@ impl Executor<'_, '_> {
     }
 
     fn is_still_awaited(&self, session: &Session, timeout: Option<Duration>) -> bool {
-        let now_ms = clock::boot_ms();
-        let waited_max =
-            Duration::from_millis(now_ms.saturating_sub(self.node.cluster.guard.long_gap_start_ms(now_ms)));
+        let now = clock::boot_time();
+        let waited_max = Duration::from_millis(now.ms_since(self.node.cluster.guard.long_gap_start(now)));
         // A command that follows its slot carries only the rest of its timeout.
         let was_blocked = session.previous_queue_position() != 0;
 

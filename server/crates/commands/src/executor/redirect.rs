@@ -313,7 +313,7 @@ mod tests {
         let routing = &harness.node().cluster.routing;
         let Route::Peer(peer) = routing.route(slot_of(b"bar")) else { panic!("bar is the other node's") };
         routing.set(slot_of(b"foo"), Route::Peer(peer), true);
-        harness.now_ms += 11;
+        harness.now += 11;
 
         for line in ["READONLY", "MULTI", "GET foo"] {
             harness.run(line);

@@ -30,7 +30,7 @@ pub fn evict_in_steps(node: &Arc<Node>, bytes: usize) {
     tokio::spawn(async move {
         // Yield, so that the task that takes over the buffer's content can account for it first.
         tokio::task::yield_now().await;
-        while charge.bytes() > 0 && node.may_remove_keys(clock::unix_ms()) {
+        while charge.bytes() > 0 && node.may_remove_keys(clock::unix_time()) {
             charge.set(charge.bytes().saturating_sub(EVICTION_STEP_BYTES));
             if !node.memory.has_room() {
                 if with_background_keyspace(&node, |ks, settings, rng| node.memory.make_room(ks, settings, rng))

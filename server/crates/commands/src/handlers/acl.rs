@@ -314,7 +314,7 @@ fn log(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn write_log_entry(ctx: &mut Ctx<'_, '_>, entry: &LogEntry) {
-    let age_ms = ctx.now_ms().saturating_sub(entry.updated_ms);
+    let age_ms = ctx.now().ms_since(entry.updated_at);
     let reply = &mut ctx.reply;
     reply.map(10);
     reply.bulk(b"count");
@@ -336,8 +336,11 @@ fn write_log_entry(ctx: &mut Ctx<'_, '_>, entry: &LogEntry) {
     reply.bulk(b"client-info");
     reply.bulk(entry.client.as_bytes());
 
-    let numbers =
-        [("entry-id", entry.id), ("timestamp-created", entry.created_ms), ("timestamp-last-updated", entry.updated_ms)];
+    let numbers = [
+        ("entry-id", entry.id),
+        ("timestamp-created", entry.created_at.as_ms()),
+        ("timestamp-last-updated", entry.updated_at.as_ms()),
+    ];
     for (name, number) in numbers {
         reply.bulk(name.as_bytes());
         reply.integer(number as i64);

@@ -10,6 +10,7 @@ use rondache_node::{
 use rondache_protocol::{
     command::{CommandSpec, Flags, keys_of},
     resp::writer::ReplyWriter,
+    time::UnixTime,
 };
 use rondache_request::{
     args::{Args, OwnedArgs},
@@ -168,9 +169,9 @@ impl Ctx<'_, '_> {
         self.node.cluster.routing.is_clustered()
     }
 
-    /// The time of the command (Unix time in ms). It is the same throughout a batch and a transaction.
-    pub(crate) fn now_ms(&self) -> u64 {
-        self.ks.now_ms()
+    /// The time of the command. It is the same throughout a batch and a transaction.
+    pub(crate) fn now(&self) -> UnixTime {
+        self.ks.now()
     }
 
     /// Reports a change: see [`Keyspace::notify_change`].

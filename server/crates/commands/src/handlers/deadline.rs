@@ -1,5 +1,6 @@
 //! Computes deadlines from TTLs. This is the only place that applies TTL jitter, and only to cached values.
 
+use rondache_protocol::time::UnixTime;
 use rondache_store::{
     entry::Marks,
     jitter::{JITTERED_VALUE_LEN_MIN, Jitter, may_be_cached_value},
@@ -13,12 +14,12 @@ use super::{
 };
 
 impl Ctx<'_, '_> {
-    /// The deadline of an expiry time that a client gave (Unix time in ms). If it is not later than [`Ctx::now_ms`], it
+    /// The deadline of an expiry time that a client gave. If it is not later than [`Ctx::now`], it
     /// has passed. Negative times become 0.
-    pub(crate) fn deadline_ms(&self, expiry: Expiry) -> u64 {
+    pub(crate) fn deadline(&self, expiry: Expiry) -> UnixTime {
         match expiry {
-            Expiry::After(ttl_ms) => self.now_ms().saturating_add_signed(ttl_ms),
-            Expiry::At(deadline_ms) => u64::try_from(deadline_ms).unwrap_or(0),
+            Expiry::After(ttl_ms) => self.now().saturating_add_signed(ttl_ms),
+            Expiry::At(unix_ms) => UnixTime::from_ms(u64::try_from(unix_ms).unwrap_or(0)),
         }
     }
 
@@ -30,31 +31,31 @@ impl Ctx<'_, '_> {
 
     /// The deadline for a SET without a condition. Short values get no jitter unless the settings name their key.
     #[inline]
-    pub(super) fn deadline_ms_for_set_command(&mut self, key: &Key<'_>, value_len: usize, expiry: Expiry) -> u64 {
+    pub(super) fn deadline_for_set_command(&mut self, key: &Key<'_>, value_len: usize, expiry: Expiry) -> UnixTime {
         let is_cached = value_len >= JITTERED_VALUE_LEN_MIN || self.named_jitter_percent(key).is_some();
-        if is_cached { self.jittered_deadline_ms(key, expiry) } else { self.deadline_ms(expiry) }
+        if is_cached { self.jittered_deadline(key, expiry) } else { self.deadline(expiry) }
     }
 
     /// The deadline for EXPIRE. It gets jitter only as the first TTL of a cached value whose key the settings name.
-    pub(super) fn deadline_ms_for_expire_command(&mut self, key: &Key<'_>, expiry: Expiry) -> u64 {
+    pub(super) fn deadline_for_expire_command(&mut self, key: &Key<'_>, expiry: Expiry) -> UnixTime {
         let is_cached = self.named_jitter_percent(key).is_some()
-            && self.ks.peek(key).is_some_and(|entry| entry.deadline_ms().is_none() && may_be_cached_value(entry));
-        if is_cached { self.jittered_deadline_ms(key, expiry) } else { self.deadline_ms(expiry) }
+            && self.ks.peek(key).is_some_and(|entry| entry.deadline().is_none() && may_be_cached_value(entry));
+        if is_cached { self.jittered_deadline(key, expiry) } else { self.deadline(expiry) }
     }
 
     /// Flags a counter that is no integer string, so that a following EXPIRE gives it no jitter.
     pub(super) fn keep_first_ttl_exact(&mut self, key: &Key<'_>) {
-        if self.named_jitter_percent(key).is_some() && self.ks.deadline_ms(key) == Some(None) {
+        if self.named_jitter_percent(key).is_some() && self.ks.deadline(key) == Some(None) {
             self.ks.set_marks(key, Marks::NEVER_DUE);
         }
     }
 
     /// The deadline of a cached value, shortened by random jitter unless the time is absolute or comes from a script.
     /// The caller must put the result into the command's effect, so that all replicas have the same deadline.
-    pub(super) fn jittered_deadline_ms(&mut self, key: &Key<'_>, expiry: Expiry) -> u64 {
+    pub(super) fn jittered_deadline(&mut self, key: &Key<'_>, expiry: Expiry) -> UnixTime {
         let ttl_ms = match expiry {
             Expiry::After(ttl_ms @ 1..) if self.waiting != BlockingContext::Scripted => ttl_ms.unsigned_abs(),
-            _ => return self.deadline_ms(expiry),
+            _ => return self.deadline(expiry),
         };
 
         let settings = self.settings;
@@ -70,28 +71,31 @@ impl Ctx<'_, '_> {
         if left_ms < ttl_ms {
             self.ks.count_jittered_ttl();
         }
-        self.now_ms().saturating_add(left_ms)
+        self.now().saturating_add(left_ms)
     }
 
     /// Sets an existing key's deadline, and replicates it as PEXPIREAT. If the deadline has passed, deletes the key.
-    pub(crate) fn expire_at(&mut self, key: &Key<'_>, deadline_ms: u64) {
-        if deadline_ms <= self.now_ms() {
+    pub(crate) fn expire_at(&mut self, key: &Key<'_>, deadline: UnixTime) {
+        if deadline <= self.now() {
             self.delete_as_expired(key);
             return;
         }
 
-        let deadline_ms = self.ks.allowed_deadline_ms(key, Some(deadline_ms)).unwrap_or(deadline_ms);
-        if self.ks.records_effects() && self.ks.deadline_ms(key).flatten().is_none_or(|old_ms| deadline_ms < old_ms) {
+        let deadline = self.ks.allowed_deadline(key, Some(deadline)).unwrap_or(deadline);
+        if self.ks.records_effects() && self.ks.deadline(key).flatten().is_none_or(|old| deadline < old) {
             self.ks.record_shortened_ttl(key);
         }
         if self.ks.is_shielding() {
-            self.ks.flag_short_first_ttl(key, deadline_ms);
+            self.ks.flag_short_first_ttl(key, deadline);
         }
 
-        self.ks.set_deadline(key, Some(deadline_ms));
+        self.ks.set_deadline(key, Some(deadline));
         self.notify_changed(key, EventClass::GENERIC, "expire");
         if self.ks.records_effects() {
-            self.ks.record_effect(key, &[b"PEXPIREAT", key.bytes, itoa::Buffer::new().format(deadline_ms).as_bytes()]);
+            self.ks.record_effect(
+                key,
+                &[b"PEXPIREAT", key.bytes, itoa::Buffer::new().format(deadline.as_ms()).as_bytes()],
+            );
         }
     }
 

@@ -1,5 +1,6 @@
 //! Expiry times as clients give them: EX, PX, EXAT, PXAT, and the arguments of EXPIRE and its variants.
 
+use rondache_protocol::time::UnixTime;
 use rondache_request::{args::Args, error::CommandError};
 use rondache_store::util::number;
 
@@ -71,7 +72,7 @@ impl<'a> TtlChange<'a> {
     }
 }
 
-/// When a key or a field expires. [`Ctx::deadline_ms`](super::ctx::Ctx::deadline_ms) turns it into a deadline.
+/// When a key or a field expires. [`Ctx::deadline`](super::ctx::Ctx::deadline) turns it into a deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Expiry {
     /// This many ms from now, subject to jitter. The sum with the command's time fits into an `i64`.
@@ -91,10 +92,10 @@ impl Expiry {
         command: &'static str,
         form: ExpireForm,
         value: &[u8],
-        now_ms: u64,
+        now: UnixTime,
     ) -> Result<Self, CommandError> {
         let value = number::parse_i64(value).ok_or(CommandError::NotInteger)?;
-        Self::checked_new(form, value, now_ms).ok_or(CommandError::InvalidExpire(command.into()))
+        Self::checked_new(form, value, now).ok_or(CommandError::InvalidExpire(command.into()))
     }
 
     /// Parses a time that must be positive (SET, GETEX, SETEX …). `command` appears in the error.
@@ -105,21 +106,21 @@ impl Expiry {
         command: &'static str,
         form: ExpireForm,
         value: &[u8],
-        now_ms: u64,
+        now: UnixTime,
     ) -> Result<Self, CommandError> {
-        match Self::parse(command, form, value, now_ms)? {
+        match Self::parse(command, form, value, now)? {
             Self::After(ms) | Self::At(ms) if ms <= 0 => Err(CommandError::InvalidExpire(command.into())),
             expiry => Ok(expiry),
         }
     }
 
     /// `None` if the deadline overflows.
-    fn checked_new(form: ExpireForm, value: i64, now_ms: u64) -> Option<Self> {
+    fn checked_new(form: ExpireForm, value: i64, now: UnixTime) -> Option<Self> {
         let ms = if form.is_seconds() { value.checked_mul(1000)? } else { value };
         match form {
             ExpireForm::AtSecond | ExpireForm::AtMillisecond => Some(Self::At(ms)),
             ExpireForm::Seconds | ExpireForm::Milliseconds => {
-                ms.checked_add_unsigned(now_ms)?;
+                ms.checked_add_unsigned(now.as_ms())?;
                 Some(Self::After(ms))
             }
         }
@@ -130,10 +131,10 @@ impl Expiry {
 mod tests {
     use super::*;
 
-    const NOW_MS: u64 = 1_700_000_000_000;
+    const NOW: UnixTime = UnixTime::from_ms(1_700_000_000_000);
 
     fn parse_set_expiry(form: ExpireForm, value: &str) -> Result<Expiry, CommandError> {
-        Expiry::parse_positive("set", form, value.as_bytes(), NOW_MS)
+        Expiry::parse_positive("set", form, value.as_bytes(), NOW)
     }
 
     #[test]
@@ -165,8 +166,8 @@ mod tests {
         for value in ["0", "-1"] {
             assert_eq!(parse_set_expiry(ExpireForm::Seconds, value), Err(CommandError::InvalidExpire("set".into())));
         }
-        assert_eq!(Expiry::parse("expire", ExpireForm::Seconds, b"-1", NOW_MS), Ok(Expiry::After(-1000)));
-        let lowest = Expiry::parse("expire", ExpireForm::Seconds, b"-9223372036854775808", NOW_MS);
+        assert_eq!(Expiry::parse("expire", ExpireForm::Seconds, b"-1", NOW), Ok(Expiry::After(-1000)));
+        let lowest = Expiry::parse("expire", ExpireForm::Seconds, b"-9223372036854775808", NOW);
         assert_eq!(lowest, Err(CommandError::InvalidExpire("expire".into())));
     }
 

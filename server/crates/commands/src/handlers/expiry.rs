@@ -1,5 +1,6 @@
 //! Deadlines of keys: EXPIRE, TTL, PERSIST and their variants.
 
+use rondache_protocol::time::UnixTime;
 use rondache_request::{
     args::Args,
     error::{CommandError, CommandResult},
@@ -46,13 +47,13 @@ fn pexpireat(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 fn set_deadline(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: ExpireForm) -> CommandResult {
     let condition = ExpireCondition::parse(args, args.len())?;
-    let expiry = Expiry::parse(ctx.spec.name, form, args.get(2), ctx.now_ms())?;
+    let expiry = Expiry::parse(ctx.spec.name, form, args.get(2), ctx.now())?;
 
     let key = ctx.key(args, 1);
     let Some(entry) = ctx.ks.lookup_uncounted(&key, true) else {
-        if ctx.deadline_ms(expiry) <= ctx.now_ms() {
+        if ctx.deadline(expiry) <= ctx.now() {
             ctx.delete_as_expired(&key);
-        } else if condition.allows_deadline(Some(u64::MAX), 0) {
+        } else if condition.allows_deadline(Some(UnixTime::MAX), UnixTime::ZERO) {
             // Add the missing key to the change list. The key may exist on the other side of a partition, and this
             // command could have shortened its TTL there.
             ctx.ks.record_write_to_absent(&key);
@@ -61,13 +62,13 @@ fn set_deadline(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: ExpireForm) -> Com
         return Ok(());
     };
 
-    if !condition.allows_deadline(entry.deadline_ms(), ctx.deadline_ms(expiry)) {
+    if !condition.allows_deadline(entry.deadline(), ctx.deadline(expiry)) {
         ctx.reply.integer(0);
         return Ok(());
     }
 
-    let deadline_ms = ctx.deadline_ms_for_expire_command(&key, expiry);
-    ctx.expire_at(&key, deadline_ms);
+    let deadline = ctx.deadline_for_expire_command(&key, expiry);
+    ctx.expire_at(&key, deadline);
     ctx.reply.integer(1);
     Ok(())
 }
@@ -75,9 +76,9 @@ fn set_deadline(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: ExpireForm) -> Com
 /// `PERSIST key`
 fn persist(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    let has_deadline = ctx.ks.lookup_uncounted(&key, true).is_some_and(|entry| entry.deadline_ms().is_some());
+    let has_deadline = ctx.ks.lookup_uncounted(&key, true).is_some_and(|entry| entry.deadline().is_some());
     // Keep the TTL if the shield has capped it, which it does for a value that may be outdated. The reply is still 1.
-    if has_deadline && ctx.ks.allowed_deadline_ms(&key, None).is_none() {
+    if has_deadline && ctx.ks.allowed_deadline(&key, None).is_none() {
         ctx.ks.set_deadline(&key, None);
         ctx.notify_changed(&key, EventClass::GENERIC, "persist");
     }
@@ -128,34 +129,34 @@ impl ExpireCondition {
 
     /// Whether the condition allows the new deadline. A key without a deadline counts as having the latest possible
     /// one.
-    pub(in crate::handlers) fn allows_deadline(self, old_ms: Option<u64>, new_ms: u64) -> bool {
-        !(self.absent && old_ms.is_some()
-            || self.present && old_ms.is_none()
-            || self.later && old_ms.is_none_or(|old_ms| new_ms <= old_ms)
-            || self.earlier && old_ms.is_some_and(|old_ms| new_ms >= old_ms))
+    pub(in crate::handlers) fn allows_deadline(self, old: Option<UnixTime>, new: UnixTime) -> bool {
+        !(self.absent && old.is_some()
+            || self.present && old.is_none()
+            || self.later && old.is_none_or(|old| new <= old)
+            || self.earlier && old.is_some_and(|old| new >= old))
     }
 }
 
 /// `TTL key`
 fn ttl(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    reply_with_deadline(ctx, args, |deadline_ms, now_ms| round_to_seconds(deadline_ms.saturating_sub(now_ms)))
+    reply_with_deadline(ctx, args, |deadline, now| round_to_seconds(deadline.ms_since(now)))
 }
 
 /// `PTTL key`
 fn pttl(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     // Report at least 1 ms, even for a key served past its deadline. Tools pass the reply to RESTORE, where 0 means no
     // TTL.
-    reply_with_deadline(ctx, args, |deadline_ms, now_ms| deadline_ms.saturating_sub(now_ms).max(1))
+    reply_with_deadline(ctx, args, |deadline, now| deadline.ms_since(now).max(1))
 }
 
 /// `EXPIRETIME key`
 fn expiretime(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    reply_with_deadline(ctx, args, |deadline_ms, _| round_to_seconds(deadline_ms))
+    reply_with_deadline(ctx, args, |deadline, _| round_to_seconds(deadline.as_ms()))
 }
 
 /// `PEXPIRETIME key`
 fn pexpiretime(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    reply_with_deadline(ctx, args, |deadline_ms, _| deadline_ms)
+    reply_with_deadline(ctx, args, |deadline, _| deadline.as_ms())
 }
 
 fn round_to_seconds(ms: u64) -> u64 {
@@ -164,12 +165,16 @@ fn round_to_seconds(ms: u64) -> u64 {
 
 /// Replies -2 if there is no such key, -1 if it has no deadline, and otherwise the result of `show` for the deadline
 /// and the present time.
-fn reply_with_deadline(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, show: impl FnOnce(u64, u64) -> u64) -> CommandResult {
+fn reply_with_deadline(
+    ctx: &mut Ctx<'_, '_>,
+    args: &Args<'_>,
+    show: impl FnOnce(UnixTime, UnixTime) -> u64,
+) -> CommandResult {
     let key = ctx.key(args, 1);
-    let shown = match ctx.ks.read_with_touch_option(&key, false).map(|entry| entry.deadline_ms()) {
+    let shown = match ctx.ks.read_with_touch_option(&key, false).map(|entry| entry.deadline()) {
         None => -2,
         Some(None) => -1,
-        Some(Some(deadline_ms)) => i64::try_from(show(deadline_ms, ctx.now_ms())).unwrap_or(i64::MAX),
+        Some(Some(deadline)) => i64::try_from(show(deadline, ctx.now())).unwrap_or(i64::MAX),
     };
     ctx.reply.integer(shown);
     Ok(())
@@ -198,16 +203,30 @@ mod tests {
     fn missing_deadline_counts_as_the_latest() {
         let later = ExpireCondition { later: true, ..ExpireCondition::default() };
         let earlier = ExpireCondition { earlier: true, ..ExpireCondition::default() };
-        assert!(!later.allows_deadline(None, 5) && earlier.allows_deadline(None, 5));
-        assert!(later.allows_deadline(Some(4), 5) && !later.allows_deadline(Some(5), 5));
-        assert!(earlier.allows_deadline(Some(6), 5) && !earlier.allows_deadline(Some(5), 5));
+        assert!(
+            !later.allows_deadline(None, UnixTime::from_ms(5)) && earlier.allows_deadline(None, UnixTime::from_ms(5))
+        );
+        assert!(
+            later.allows_deadline(Some(UnixTime::from_ms(4)), UnixTime::from_ms(5))
+                && !later.allows_deadline(Some(UnixTime::from_ms(5)), UnixTime::from_ms(5))
+        );
+        assert!(
+            earlier.allows_deadline(Some(UnixTime::from_ms(6)), UnixTime::from_ms(5))
+                && !earlier.allows_deadline(Some(UnixTime::from_ms(5)), UnixTime::from_ms(5))
+        );
     }
 
     #[test]
     fn nx_and_xx_check_the_present_deadline() {
         let absent = ExpireCondition { absent: true, ..ExpireCondition::default() };
         let present = ExpireCondition { present: true, ..ExpireCondition::default() };
-        assert!(absent.allows_deadline(None, 1) && !absent.allows_deadline(Some(9), 1));
-        assert!(!present.allows_deadline(None, 1) && present.allows_deadline(Some(9), 1));
+        assert!(
+            absent.allows_deadline(None, UnixTime::from_ms(1))
+                && !absent.allows_deadline(Some(UnixTime::from_ms(9)), UnixTime::from_ms(1))
+        );
+        assert!(
+            !present.allows_deadline(None, UnixTime::from_ms(1))
+                && present.allows_deadline(Some(UnixTime::from_ms(9)), UnixTime::from_ms(1))
+        );
     }
 }

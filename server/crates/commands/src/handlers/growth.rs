@@ -31,7 +31,7 @@ fn fits_in_place(ks: &Keyspace<'_>, spec: &CommandSpec, args: &Args<'_>) -> Opti
         let hash = value(1)?.as_typed::<Hash>().ok()?;
         // Of a field that is named twice, the last value counts.
         let fields = BTreeMap::from_iter(pairs(from).map(|at| (args.get(at), args.len_of(at + 1))));
-        let old = fields.keys().map(|field| hash.get(field, ks.now_ms()).map(<[u8]>::len)).sum::<Option<usize>>()?;
+        let old = fields.keys().map(|field| hash.get(field, ks.now()).map(<[u8]>::len)).sum::<Option<usize>>()?;
         Some(fields.values().sum::<usize>() <= old)
     };
 
@@ -42,7 +42,7 @@ fn fits_in_place(ks: &Keyspace<'_>, spec: &CommandSpec, args: &Args<'_>) -> Opti
         "msetex" => pairs(2).take(number(1)?).all(|at| replaces(at, at + 1)),
         "setnx" | "msetnx" | "incr" | "decr" | "incrby" | "decrby" | "incrbyfloat" => value(1).is_some(),
         "hset" | "hmset" => replaces_fields(2)?,
-        "hsetnx" | "hincrby" | "hincrbyfloat" => value(1)?.as_typed::<Hash>().ok()?.contains(args.get(2), ks.now_ms()),
+        "hsetnx" | "hincrby" | "hincrbyfloat" => value(1)?.as_typed::<Hash>().ok()?.contains(args.get(2), ks.now()),
         "sadd" => value(1)?.as_typed::<Set>().is_ok_and(|set| args.from(2).all(|member| set.contains(member))),
         "zadd" | "zincrby" => {
             let zset = value(1)?.as_typed::<ZSet>().ok()?;

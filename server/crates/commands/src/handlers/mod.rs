@@ -9,7 +9,7 @@
 //! - *Keys.* `ctx.key(args, 1)` returns a key. Use only keys that the command table finds in the arguments, because
 //!   only their shards are locked.
 //! - *Reads.* `ctx.ks.read_string`, `read_collection::<Set>` and `read` count as accesses. `peek`, `exists`, `kind` and
-//!   `deadline_ms` do not. All of them hide expired keys.
+//!   `deadline` do not. All of them hide expired keys.
 //! - *Writes.* `put_string`, `put_object`, `collection_mut`, `collection_or_insert`, `remove`, `set_deadline` and others delete
 //!   an expired key first. After removing members, call `ctx.ks.remove_if_empty::<List>(&key)`.
 //!   A changed collection is stored when its `CollectionMut` is dropped.
@@ -20,12 +20,12 @@
 //! - *Effects.* Replicas execute the command itself. If that is not deterministic (relative TTLs, random choices,
 //!   floating point), or if it writes to several slots, record the result instead: `ctx.ks.record_effect(&key, &[b"SREM", …])`,
 //!   once per slot, with absolute deadlines. `executor/harness.rs` tests effects without a socket.
-//! - *Deadlines.* Read a TTL with `Expiry::parse` (`expire_args`), convert it with `ctx.deadline_ms`, and record
+//! - *Deadlines.* Read a TTL with `Expiry::parse` (`expire_args`), convert it with `ctx.deadline`, and record
 //!   that deadline in the effect. If the deadline has passed, call `ctx.delete_as_expired`.
 //! - *Blocking.* If there is nothing to return, call `ctx.block(keys, timeout_ms, …)` and return `Ok(())`. The command
 //!   runs again from its start when one of the keys changes. Before a blocking command takes an element, it calls
 //!   `ctx.must_yield_to_earlier_waiters(&key)`: if other clients wait already, it treats the key as empty.
-//! - *Time and randomness* are `ctx.now_ms()` and `ctx.rng`.
+//! - *Time and randomness* are `ctx.now()` and `ctx.rng`.
 
 pub(crate) mod acl;
 pub mod all_slots;

@@ -110,7 +110,7 @@ pub(crate) fn report_if_slow(
 #[cold]
 fn report_slow(node: &Node, session: &Session, spec: &'static CommandSpec, args: &Args<'_>, us: u64) {
     let settings = node.settings.load();
-    let time_s = clock::unix_ms() / 1000;
+    let time_s = clock::unix_time().as_secs();
     node.command_logs.slow.add_if_over_threshold(spec, args, || session.client_addr_and_name(), us, settings.slow_log);
     if settings.latency_threshold_ms > 0 && us / 1000 >= settings.latency_threshold_ms {
         let kind = if spec.flags.contains(Flags::FAST) { "fast-command" } else { "command" };

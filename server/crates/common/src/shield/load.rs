@@ -1,5 +1,7 @@
 //! The times of loads and leases.
 
+use rondache_protocol::time::UnixTime;
+
 /// Some writers delete a key shortly before they commit to the origin. So a load that begins within this time after a
 /// deletion may still read the stale value. A rule's `LAG` applies instead if it is longer.
 pub const DELETE_TO_COMMIT_GRACE_MS: u32 = 100;
@@ -12,10 +14,10 @@ impl WrappingTime {
     /// No moment.
     pub const NEVER: Self = Self(0);
 
-    /// The moment at a Unix time in ms.
+    /// The moment at a Unix time.
     #[inline]
-    pub fn from_unix_ms(unix_ms: u64) -> Self {
-        Self((unix_ms as u32).max(1))
+    pub fn from_unix(unix_time: UnixTime) -> Self {
+        Self((unix_time.as_ms() as u32).max(1))
     }
 
     /// The time since this moment, or 0 if it is in the future. `None` for `NEVER`.

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use rondache_protocol::time::UnixTime;
+
 use super::{
     load::{DELETE_TO_COMMIT_GRACE_MS, WrappingTime},
     symptoms::Finding,
@@ -141,18 +143,18 @@ impl Rule {
     }
 
     /// Suggests a `WAIT` (ms) if `WAIT auto` is shorter than the slow loads, and has let duplicate loads through.
-    pub fn advised_wait_ms(&self, now_ms: u64) -> Option<u32> {
+    pub fn advised_wait_ms(&self, now: UnixTime) -> Option<u32> {
         let slow_ms = self.tally.load_percentiles().slow_ms;
         let is_too_short = self.options.wait_ms.is_none() && slow_ms > AUTO_WAIT_MS;
         let may_help = is_too_short && !self.tally.symptoms.rules_out_longer_wait();
 
-        (may_help && self.report(now_ms).unleased >= NILS_FOR_WAIT_ADVICE_MIN)
+        (may_help && self.report(now).unleased >= NILS_FOR_WAIT_ADVICE_MIN)
             .then(|| slow_ms.saturating_mul(2).min(LEASE_MS_MAX).next_multiple_of(AUTO_WAIT_MS))
     }
 
     /// Returns the rule's recent findings, except those that a change of its options has fixed.
-    pub fn findings(&self, now_ms: u64) -> impl Iterator<Item = Finding> {
-        self.tally.symptoms.findings(now_ms).filter(move |finding| match finding {
+    pub fn findings(&self, now: UnixTime) -> impl Iterator<Item = Finding> {
+        self.tally.symptoms.findings(now).filter(move |finding| match finding {
             Finding::ClientsCannotWait => true,
             Finding::WaitsExhaustPool => self.options.wait_ms.is_some_and(|wait_ms| wait_ms > AUTO_WAIT_MS),
             Finding::NobodyReloads => self.options.stale_ms > 0,
@@ -160,8 +162,8 @@ impl Rule {
     }
 
     /// The counters at this node.
-    pub fn report(&self, now_ms: u64) -> Report {
-        self.tally.report(self.effective_times(), WrappingTime::from_unix_ms(now_ms))
+    pub fn report(&self, now: UnixTime) -> Report {
+        self.tally.report(self.effective_times(), WrappingTime::from_unix(now))
     }
 }
 

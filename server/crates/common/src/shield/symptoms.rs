@@ -9,6 +9,7 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use parking_lot::Mutex;
+use rondache_protocol::time::UnixTime;
 
 use super::load::WrappingTime;
 
@@ -58,10 +59,10 @@ struct Evidence {
     cut_waits: u32,
     vain_wait: Option<VainWait>,
     stale_reads: StaleReads,
-    /// The last occurrence of each finding (Unix time in ms).
-    stampede_ms: Option<u64>,
-    exhausted_ms: Option<u64>,
-    unreloaded_ms: Option<u64>,
+    /// The last occurrence of each finding.
+    stampede_at: Option<UnixTime>,
+    exhausted_at: Option<UnixTime>,
+    unreloaded_at: Option<UnixTime>,
 }
 
 /// The waits for one key that have ended without a value. One key at a time is a sufficient sample.
@@ -86,8 +87,8 @@ impl VainWait {
 /// A series of reads of stale values that nobody was reloading.
 #[derive(Debug, Default)]
 struct StaleReads {
-    first_ms: u64,
-    last_ms: u64,
+    first_at: UnixTime,
+    last_at: UnixTime,
     count: u32,
 }
 
@@ -128,26 +129,26 @@ impl Symptoms {
 
     /// Records a SET.
     #[inline]
-    pub fn note_set(&self, key_hash: u64, now_ms: u64) {
+    pub fn note_set(&self, key_hash: u64, now: UnixTime) {
         if self.awaited_hash.load(Relaxed) == key_hash {
-            self.note_awaited_set(now_ms);
+            self.note_awaited_set(now);
         }
     }
 
     #[cold]
-    fn note_awaited_set(&self, now_ms: u64) {
+    fn note_awaited_set(&self, now: UnixTime) {
         let evidence = &mut *self.evidence.lock();
         let Some(wait) = &mut evidence.vain_wait else { return };
 
-        if wait.expects_set(WrappingTime::from_unix_ms(now_ms)) {
+        if wait.expects_set(WrappingTime::from_unix(now)) {
             wait.sets += 1;
             if wait.sets < FIRST_WAITERS_SET {
                 return;
             }
-            evidence.exhausted_ms = Some(now_ms);
+            evidence.exhausted_at = Some(now);
         } else if wait.sets == 0 {
             // Loads do outlast the waits, so an earlier one may have ended just after them by chance.
-            evidence.exhausted_ms = None;
+            evidence.exhausted_at = None;
         }
 
         evidence.vain_wait = None;
@@ -155,48 +156,48 @@ impl Symptoms {
     }
 
     /// Records that several clients have loaded one missing key.
-    pub fn note_stampede(&self, now_ms: u64) {
+    pub fn note_stampede(&self, now: UnixTime) {
         let mut evidence = self.evidence.lock();
         if evidence.cut_waits >= CUT_WAITS_MIN {
-            evidence.stampede_ms = Some(now_ms);
+            evidence.stampede_at = Some(now);
         }
     }
 
     /// Records a read of a stale value that nobody is reloading. Such reads must go on for two leases, because a single
     /// failed load is no finding.
-    pub fn note_unreloaded_read(&self, lease_ms: u32, now_ms: u64) {
+    pub fn note_unreloaded_read(&self, lease_ms: u32, now: UnixTime) {
         // While the origin is down all reads come here, and they must not wait for each other.
         let Some(mut evidence) = self.evidence.try_lock() else { return };
 
         let reads = &mut evidence.stale_reads;
-        if now_ms.abs_diff(reads.last_ms) > STALE_READ_GAP_MS_MAX {
-            *reads = StaleReads { first_ms: now_ms, ..StaleReads::default() };
+        if now.abs_diff(reads.last_at) > STALE_READ_GAP_MS_MAX {
+            *reads = StaleReads { first_at: now, ..StaleReads::default() };
         }
-        reads.last_ms = now_ms;
+        reads.last_at = now;
         reads.count = reads.count.saturating_add(1);
 
-        if reads.count >= STALE_READS_MIN && now_ms >= reads.first_ms + 2 * u64::from(lease_ms) {
-            evidence.unreloaded_ms = Some(now_ms);
+        if reads.count >= STALE_READS_MIN && now >= reads.first_at + 2 * u64::from(lease_ms) {
+            evidence.unreloaded_at = Some(now);
         }
     }
 
     /// Whether a longer `WAIT` would be useless or harmful.
     pub(super) fn rules_out_longer_wait(&self) -> bool {
         let evidence = self.evidence.lock();
-        evidence.cut_waits >= CUT_WAITS_MIN || evidence.exhausted_ms.is_some()
+        evidence.cut_waits >= CUT_WAITS_MIN || evidence.exhausted_at.is_some()
     }
 
     /// The findings of the last minutes.
-    pub(super) fn findings(&self, now_ms: u64) -> impl Iterator<Item = Finding> {
+    pub(super) fn findings(&self, now: UnixTime) -> impl Iterator<Item = Finding> {
         let evidence = self.evidence.lock();
         let occurrences = [
-            (Finding::ClientsCannotWait, evidence.stampede_ms),
-            (Finding::WaitsExhaustPool, evidence.exhausted_ms),
-            (Finding::NobodyReloads, evidence.unreloaded_ms),
+            (Finding::ClientsCannotWait, evidence.stampede_at),
+            (Finding::WaitsExhaustPool, evidence.exhausted_at),
+            (Finding::NobodyReloads, evidence.unreloaded_at),
         ];
 
-        let is_recent = move |at_ms: u64| now_ms.abs_diff(at_ms) < REPORTED_FOR_MS;
-        occurrences.into_iter().filter_map(move |(finding, at_ms)| at_ms.is_some_and(is_recent).then_some(finding))
+        let is_recent = move |time: UnixTime| now.abs_diff(time) < REPORTED_FOR_MS;
+        occurrences.into_iter().filter_map(move |(finding, time)| time.is_some_and(is_recent).then_some(finding))
     }
 }
 
@@ -205,10 +206,10 @@ mod tests {
     use super::*;
 
     const KEY: u64 = 7;
-    const NOW_MS: u64 = 1_700_000_000_000;
+    const NOW: UnixTime = UnixTime::from_ms(1_700_000_000_000);
 
     fn end_waits(symptoms: &Symptoms, waited_ms: u32) {
-        (0..8).for_each(|_| symptoms.note_vain_wait(KEY, waited_ms, 2000, WrappingTime::from_unix_ms(NOW_MS)));
+        (0..8).for_each(|_| symptoms.note_vain_wait(KEY, waited_ms, 2000, WrappingTime::from_unix(NOW)));
     }
 
     #[test]
@@ -224,9 +225,9 @@ mod tests {
         for (sets_after_ms, expected) in cases {
             let symptoms = Symptoms::default();
             end_waits(&symptoms, 2000);
-            sets_after_ms.into_iter().for_each(|ms| symptoms.note_set(KEY, NOW_MS + ms));
+            sets_after_ms.into_iter().for_each(|ms| symptoms.note_set(KEY, NOW + ms));
 
-            assert_eq!(symptoms.findings(NOW_MS + 3000).next(), expected, "{sets_after_ms:?}");
+            assert_eq!(symptoms.findings(NOW + 3000).next(), expected, "{sets_after_ms:?}");
         }
     }
 
@@ -235,11 +236,11 @@ mod tests {
         for (waited_ms, expected) in [(1, Some(Finding::ClientsCannotWait)), (250, None), (2000, None)] {
             let symptoms = Symptoms::default();
             end_waits(&symptoms, waited_ms);
-            assert_eq!(symptoms.findings(NOW_MS).next(), None);
+            assert_eq!(symptoms.findings(NOW).next(), None);
 
-            symptoms.note_stampede(NOW_MS);
-            assert_eq!(symptoms.findings(NOW_MS).next(), expected, "{waited_ms}");
-            assert_eq!(symptoms.findings(NOW_MS + REPORTED_FOR_MS).next(), None);
+            symptoms.note_stampede(NOW);
+            assert_eq!(symptoms.findings(NOW).next(), expected, "{waited_ms}");
+            assert_eq!(symptoms.findings(NOW + REPORTED_FOR_MS).next(), None);
         }
     }
 
@@ -247,9 +248,9 @@ mod tests {
     fn stale_reads_are_reported_only_if_they_go_on() {
         for (gap_ms, expected) in [(10, None), (500, Some(Finding::NobodyReloads)), (11_000, None)] {
             let symptoms = Symptoms::default();
-            (0..20).for_each(|read| symptoms.note_unreloaded_read(3000, NOW_MS + read * gap_ms));
+            (0..20).for_each(|read| symptoms.note_unreloaded_read(3000, NOW + read * gap_ms));
 
-            assert_eq!(symptoms.findings(NOW_MS + 20 * gap_ms).next(), expected, "{gap_ms}");
+            assert_eq!(symptoms.findings(NOW + 20 * gap_ms).next(), expected, "{gap_ms}");
         }
     }
 }

@@ -12,6 +12,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use rondache_protocol::time::UnixTime;
 
 use super::{
     load::{Lease, WrappingTime},
@@ -126,8 +127,8 @@ pub struct WaitGuard {
 
 impl WaitGuard {
     /// Counts a wait that has ended with nil.
-    pub fn count_nil(&self, now_ms: u64) {
-        let now = WrappingTime::from_unix_ms(now_ms);
+    pub fn count_nil(&self, now: UnixTime) {
+        let now = WrappingTime::from_unix(now);
 
         self.stats.count_nil_without_lease();
         self.stats.symptoms.note_vain_wait(self.key_hash, now.since_ms(self.began_at), self.timeout_ms, now);
@@ -358,11 +359,11 @@ mod tests {
     const LEASE_MS: u32 = 3000;
 
     fn at(ms: u64) -> WrappingTime {
-        WrappingTime::from_unix_ms(1_700_000_000_000 + ms)
+        WrappingTime::from_unix(UnixTime::from_ms(1_700_000_000_000 + ms))
     }
 
-    fn end_lease(tally: &RuleStats, given_ms: u64, now_ms: u64) {
-        tally.end_load(Lease { given: at(given_ms), has_token: true }, LoadEnd::Loaded, LEASE_MS, at(now_ms));
+    fn end_lease(tally: &RuleStats, given_ms: u64, ended_ms: u64) {
+        tally.end_load(Lease { given: at(given_ms), has_token: true }, LoadEnd::Loaded, LEASE_MS, at(ended_ms));
     }
 
     #[test]

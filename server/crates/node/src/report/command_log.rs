@@ -71,7 +71,7 @@ impl CommandLog {
             return;
         }
 
-        let time_s = clock::unix_ms() / 1000;
+        let time_s = clock::unix_time().as_secs();
         let args = truncate_and_redact_args(spec, args);
         let (client_addr, client_name) = client();
 

@@ -10,6 +10,7 @@ use std::{
 
 use parking_lot::Mutex;
 use rondache_config::settings::{LogFormat, Settings};
+use rondache_protocol::time::BootClock;
 use rondache_system::{clock, log_limit::LogRateLimiter};
 use tracing_subscriber::{Registry, filter::LevelFilter, layer::SubscriberExt, reload, util::SubscriberInitExt};
 
@@ -121,7 +122,7 @@ enum Incident {
 /// Logs misbehaving clients: each kind of incident at most once a minute per address.
 #[derive(Debug, Default)]
 pub struct IncidentLogger {
-    quiet: Mutex<LogRateLimiter<Incident>>,
+    quiet: Mutex<LogRateLimiter<Incident, BootClock>>,
 }
 
 impl IncidentLogger {
@@ -152,6 +153,6 @@ impl IncidentLogger {
     }
 
     fn may_log(&self, from: IpAddr, incident: Incident) -> bool {
-        self.quiet.lock().may_log(from.to_canonical(), incident, clock::boot_ms())
+        self.quiet.lock().may_log(from.to_canonical(), incident, clock::boot_time())
     }
 }

@@ -24,10 +24,11 @@ use rondache_connections::{
         tracking::{Options, Tracker, TrackingState},
     },
 };
-use rondache_peers::routing::guard::ALWAYS_LATE_MS;
+use rondache_peers::routing::guard::ALWAYS_LATE;
 use rondache_protocol::{
     bus::forward::{LoadWaitMode, Preface, RequestOptions},
     resp::{request::RequestLimits, writer::RespVersion},
+    time::{BootTime, UnixTime},
 };
 use rondache_request::keys::Slots;
 use rondache_store::{
@@ -64,9 +65,9 @@ pub struct Session {
     pub remote: RemoteState,
     /// The state of reads that wait for other clients to load their keys from the origin.
     pub read_wait: OriginLoadWait,
-    /// No request that is running or waiting has arrived before this time, by the boot clock. If the node was away
-    /// since, their writes are [late](rondache_peers::routing::guard). `u64::MAX`: the requests cannot have waited.
-    pub input_since_ms: u64,
+    /// No request that is running or waiting has arrived before this time. If the node was away
+    /// since, their writes are [late](rondache_peers::routing::guard). `BootTime::MAX`: the requests cannot have waited.
+    pub input_since: BootTime,
     /// Whether the client has closed the connection behind its late requests.
     pub has_hung_up: bool,
     /// Rate-limits `Node::record_cluster_incompatibility`, so that it records each command of this client at most once
@@ -147,8 +148,8 @@ pub struct RemoteState {
 /// end of a pipeline, share one such wait.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OriginLoadWait {
-    /// When the first read began to wait (Unix time in ms).
-    pub since_ms: Option<u64>,
+    /// When the first read began to wait.
+    pub since: Option<UnixTime>,
     /// Whether reads must stop waiting for other clients' loads. Set when this client gets a lease, because it needs
     /// its replies to start its own load. Also set when the client sends more requests.
     pub is_over: bool,
@@ -243,7 +244,7 @@ impl Session {
             pushes: PushState::default(),
             remote: RemoteState::default(),
             read_wait: OriginLoadWait::default(),
-            input_since_ms: u64::MAX,
+            input_since: BootTime::MAX,
             has_hung_up: false,
             obstacles: Default::default(),
             is_plain: is_authenticated,
@@ -302,8 +303,8 @@ impl Session {
 
     /// Makes the requests that are waiting late. A session without a socket has none, and would stay late for ever.
     pub fn mark_input_as_late(&mut self) {
-        if self.input_since_ms != u64::MAX {
-            self.input_since_ms = ALWAYS_LATE_MS;
+        if self.input_since != BootTime::MAX {
+            self.input_since = ALWAYS_LATE;
         }
     }
 
@@ -317,12 +318,12 @@ impl Session {
 
     /// Describes the client to the shield. `patience` says how its next read may wait while another client loads the
     /// key from the origin.
-    pub fn shield_reader(&self, patience: LoadWaitMode, now_ms: u64) -> ReadingClient {
+    pub fn shield_reader(&self, patience: LoadWaitMode, now: UnixTime) -> ReadingClient {
         let wait = self.read_wait;
         ReadingClient {
             id: self.client.id,
             patience: if wait.is_over || self.modes.is_shared { LoadWaitMode::None } else { patience },
-            waited_ms: wait.since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms).max(1) as u32),
+            waited_ms: wait.since.map_or(0, |since| now.ms_since(since).max(1) as u32),
         }
     }
 

@@ -115,7 +115,12 @@ impl Node {
     pub fn note_failed_console_login(&self, addr: SocketAddr, name: &[u8]) -> u64 {
         let (user, delay_ms) = self.note_wrong_password(addr, name);
         let event = Event { reason: Reason::Auth, context: Context::TopLevel, object: "console".to_owned(), user };
-        self.records.log.push(event, || format!("addr={addr}"), clock::unix_ms(), self.settings.load().acl_log_len_max);
+        self.records.log.push(
+            event,
+            || format!("addr={addr}"),
+            clock::unix_time(),
+            self.settings.load().acl_log_len_max,
+        );
         delay_ms
     }
 
@@ -127,17 +132,17 @@ impl Node {
         if self.records.audit.is_on() {
             self.records.audit.add(&audit::Event::LoginFailed { user: &name, client: addr.to_string() });
         }
-        (name, self.records.failed_logins.lock().record_and_get_delay_ms(addr.ip(), clock::boot_ms()))
+        (name, self.records.failed_logins.lock().record_and_get_delay_ms(addr.ip(), clock::boot_time()))
     }
 
     fn add_acl_log_entry(&self, client: &Client, running: Option<LastCommand>, event: Event) {
-        let now_ms = clock::unix_ms();
+        let now = clock::unix_time();
         let shown = || {
             let mut text = String::new();
-            write_client_list_line(&mut text, client, now_ms, running);
+            write_client_list_line(&mut text, client, now, running);
             text
         };
-        self.records.log.push(event, shown, now_ms, self.settings.load().acl_log_len_max);
+        self.records.log.push(event, shown, now, self.settings.load().acl_log_len_max);
     }
 }
 

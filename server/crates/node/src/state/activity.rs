@@ -11,7 +11,7 @@
 
 use std::{
     sync::atomic::{
-        AtomicU8, AtomicU64,
+        AtomicU8,
         Ordering::{AcqRel, Acquire, Relaxed},
     },
     thread::{self, Thread},
@@ -19,6 +19,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use rondache_protocol::time::{AtomicBootTime, BootTime, UnixTime};
 use rondache_system::clock;
 use tokio::{
     sync::{Notify, watch},
@@ -43,8 +44,8 @@ pub struct Activity {
     /// The rounds (of about a second) since the last activity, up to [`QUIET_ROUNDS_UNTIL_IDLE`]. The first request in
     /// a round resets it to 0. Further requests in that round only read it.
     quiet_rounds: AtomicU8,
-    /// When the node last ceased to be idle, by the boot clock.
-    woken_ms: AtomicU64,
+    /// When the node last ceased to be idle.
+    woken_at: AtomicBootTime,
     /// Notified when a request or other activity ends the idle state. [`Node::run_idle_timer`] then wakes all threads,
     /// so that the request does not spend time on that.
     woken: Notify,
@@ -66,8 +67,8 @@ impl Activity {
     }
 
     /// The time since the node last woke up, in ms. 0 while it is idle.
-    pub fn awake_ms(&self, now_boot_ms: u64) -> u64 {
-        if self.is_idle() { 0 } else { now_boot_ms.saturating_sub(self.woken_ms.load(Relaxed)) }
+    pub fn awake_ms(&self, now: BootTime) -> u64 {
+        if self.is_idle() { 0 } else { now.ms_since(self.woken_at.load(Relaxed)) }
     }
 
     /// Returns a timer that ticks every `period` while the node is awake, and about once a second while it is idle.
@@ -146,9 +147,9 @@ impl Node {
             // The clock that timestamps the change lists lags while the node is idle. Refresh it before any thread sees
             // the node awake. Otherwise a new write would look old, and an older write could win against it when the
             // two sides of a partition merge.
-            let now_ms = clock::boot_ms();
-            self.store.changes().tick(now_ms, 0);
-            activity.woken_ms.store(now_ms, Relaxed);
+            let now = clock::boot_time();
+            self.store.changes().tick(now, BootTime::ZERO);
+            activity.woken_at.store(now, Relaxed);
         }
         if activity.quiet_rounds.swap(0, AcqRel) == QUIET_ROUNDS_UNTIL_IDLE {
             activity.woken.notify_one();
@@ -158,21 +159,21 @@ impl Node {
     /// Records a heartbeat for the frozen-node guard. If the guard holds requests back, keeps the node awake so that
     /// the coordinator can release them soon.
     pub fn record_freeze_guard_heartbeat(&self) {
-        let now_ms = clock::boot_ms();
-        if self.cluster.guard.record_heartbeat(now_ms) {
+        let now = clock::boot_time();
+        if self.cluster.guard.record_heartbeat(now) {
             // Each connection must look at its socket now. Otherwise an idle client's next write would count as late.
             self.clients.all().iter().for_each(|client| client.mailbox.wake_without_message());
         }
 
-        if !self.cluster.guard.may_run_requests(now_ms) {
+        if !self.cluster.guard.may_run_requests(now) {
             self.stay_awake();
         }
     }
 
     /// Whether background work may expire or evict keys. It may not during CLIENT PAUSE. Nor may it after a freeze,
     /// until the slots are checked: another owner may have renewed the keys, and subscribers would get false events.
-    pub fn may_remove_keys(&self, now_unix_ms: u64) -> bool {
-        !self.pause.delays_writes(now_unix_ms) && self.cluster.guard.may_run_requests(clock::boot_ms())
+    pub fn may_remove_keys(&self, now: UnixTime) -> bool {
+        !self.pause.delays_writes(now) && self.cluster.guard.may_run_requests(clock::boot_time())
     }
 
     /// Runs the timer that lets the node become idle and wakes its threads. Wakes them all at shutdown. Its thread must

@@ -86,7 +86,7 @@ impl BlockedCommand {
         if let Some(wait) = &self.load
             && self.on_timeout == TimeoutReply::Null
         {
-            wait.count_nil(rondache_system::clock::unix_ms());
+            wait.count_nil(rondache_system::clock::unix_time());
             stats.count_outside_batch(|stats| stats.misses.add(1));
         }
         self.on_timeout.write(reply);

@@ -33,20 +33,20 @@ impl Node {
         for db in 0..DATABASES {
             ks.select_db(db);
             let key = ks.key(REPORTS_KEY);
-            let now_ms = ks.now_ms();
+            let now = ks.now();
             if !self.cluster.routing.is_mine(key.slot) || !ks.try_hold_shard_for(key.shard(), Duration::from_millis(5))
             {
                 continue;
             }
 
             let Some(Ok(reports)) = ks.peek(&key).map(|entry| entry.value().as_typed::<Hash>()) else { continue };
-            for (field, report) in reports.iter(now_ms).take(REPORTS_MAX) {
-                let FieldDeadline::At(deadline_ms) = reports.deadline(field, now_ms) else { continue };
+            for (field, report) in reports.iter(now).take(REPORTS_MAX) {
+                let FieldDeadline::At(deadline) = reports.deadline(field, now) else { continue };
                 let name = printable(field);
                 let mut parts = report.splitn(2, |byte| *byte == b'\n').map(printable);
                 let raise = |what, remedy| self.cluster.problems.raise(ONGOING_PROBLEM_TTL, what, remedy);
 
-                if deadline_ms < now_ms + REPORT_TTL_MS - SILENCE_MS_MAX {
+                if deadline < now + REPORT_TTL_MS - SILENCE_MS_MAX {
                     raise(
                         format!("the invalidator {name} has gone silent, so changed rows may delete no keys"),
                         "start it, or see its log. If you have removed it, run 'rondache-invalidator drop-slot'",

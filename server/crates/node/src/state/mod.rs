@@ -28,6 +28,7 @@ use rondache_peers::Cluster;
 use rondache_protocol::{
     bus::identity::NodeId,
     command::{CommandSpec, ConnectionEffect, Flags},
+    time::UnixTime,
 };
 use rondache_request::{
     args::Args,
@@ -78,7 +79,7 @@ pub struct Node {
     /// The running INVALIDATE commands, keyed by their request's id, each with the time of its last step.
     ///
     /// Bound: one for each connection of the cluster, plus the INVALIDATEs that were abandoned in the last minute.
-    invalidations: DashMap<(u64, u64), (PrefixInvalidation, u64)>,
+    invalidations: DashMap<(u64, u64), (PrefixInvalidation, UnixTime)>,
     /// Pub/sub, keyspace events and invalidations.
     pub hub: hub::PushHub,
     /// CLIENT PAUSE
@@ -116,8 +117,8 @@ pub struct Node {
     settings_changed: Notify,
     /// Cancelled when the node must stop.
     pub shutdown: CancellationToken,
-    /// When the node started (Unix time in ms).
-    pub started_ms: u64,
+    /// When the node started.
+    pub started_at: UnixTime,
     /// The memory that was in use when the node became ready.
     startup_bytes: OnceLock<u64>,
     /// 40 random hex digits, new at every start.
@@ -127,7 +128,7 @@ pub struct Node {
 impl Node {
     /// Returns access to the keys for background work, outside any client's command.
     pub fn keyspace(&self) -> Keyspace<'_> {
-        Keyspace::new(&self.store, &self.hub, CommandContext::background_at(clock::unix_ms()))
+        Keyspace::new(&self.store, &self.hub, CommandContext::background_at(clock::unix_time()))
     }
 
     /// A node with an empty store, and without threads and sockets.
@@ -144,9 +145,9 @@ impl Node {
             strong: [secure_random_u64(), secure_random_u64()],
         });
 
-        let started_ms = clock::unix_ms();
+        let started_at = clock::unix_time();
         let records = AccessRecords::new(&settings);
-        let cluster = Cluster::new(NodeId(fastrand::u128(..)), started_ms, &settings.load());
+        let cluster = Cluster::new(NodeId(fastrand::u128(..)), started_at, &settings.load());
 
         let store = Store::new(secure_random_u64());
         let whole = settings.load().cluster.whole_databases;
@@ -182,7 +183,7 @@ impl Node {
             records,
             settings_changed: Notify::new(),
             shutdown: CancellationToken::new(),
-            started_ms,
+            started_at,
             startup_bytes: OnceLock::new(),
             run_id: (0..40).map(|_| char::from_digit(fastrand::u32(..16), 16).unwrap_or('0')).collect(),
         })
@@ -308,13 +309,13 @@ impl Node {
     }
 
     /// Keeps an unfinished invalidation of a prefix until its next step.
-    pub fn suspend_invalidation(&self, id: (u64, u64), walk: PrefixInvalidation, now_ms: u64) {
-        self.invalidations.insert(id, (walk, now_ms));
+    pub fn suspend_invalidation(&self, id: (u64, u64), walk: PrefixInvalidation, now: UnixTime) {
+        self.invalidations.insert(id, (walk, now));
     }
 
     /// Takes a suspended invalidation, and forgets the abandoned ones.
-    pub fn resume_invalidation(&self, id: (u64, u64), now_ms: u64) -> Option<PrefixInvalidation> {
-        self.invalidations.retain(|_, (_, stepped_ms)| now_ms < *stepped_ms + ABANDONED_AFTER_MS);
+    pub fn resume_invalidation(&self, id: (u64, u64), now: UnixTime) -> Option<PrefixInvalidation> {
+        self.invalidations.retain(|_, (_, stepped_at)| now < *stepped_at + ABANDONED_AFTER_MS);
         self.invalidations.remove(&id).map(|(_, (walk, _))| walk)
     }
 }

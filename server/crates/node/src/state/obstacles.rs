@@ -96,7 +96,7 @@ impl Node {
 /// Counts a client's call, and returns whether to record it.
 fn passes_rate_limit(session: &mut Session, db: usize, name: &str, cause: ObstacleCause) -> bool {
     let (second, noted, calls) = &mut session.obstacles;
-    let now_s = clock::boot_ms() / 1000;
+    let now_s = clock::boot_time().as_secs();
     if std::mem::replace(second, now_s) != now_s {
         noted.clear();
         *calls = 0;

@@ -23,6 +23,7 @@ use std::{
 use crossbeam_utils::CachePadded;
 use parking_lot::Mutex;
 use rondache_peers::{problems::ONGOING_PROBLEM_TTL, routing::guard::HEARTBEAT_INTERVAL_MS};
+use rondache_protocol::time::{AtomicBootTime, BootTime};
 use rondache_system::clock;
 
 use super::Node;
@@ -61,7 +62,7 @@ pub enum Pace {
 #[derive(Debug)]
 struct WatchedWorker {
     stats: Arc<CachePadded<WorkerStats>>,
-    beat_ms: Arc<AtomicU64>,
+    beat_at: Arc<AtomicBootTime>,
 }
 
 /// The progress of all workers.
@@ -73,24 +74,26 @@ pub struct WorkerProgress {
     /// Heartbeats of long-running scripts: see [`WorkerProgress::note_killable_script`].
     script_beats: AtomicU64,
     /// The time of the last [`WorkerProgress::record_pace`]. 0: there was none.
-    paced_ms: AtomicU64,
+    paced_at: AtomicBootTime,
     /// A leaky bucket of the time for which the process was held up.
     delay_ms: AtomicU64,
     is_withdrawn: AtomicBool,
 }
 
 impl WorkerProgress {
-    /// Watches a worker, which stores the time of each heartbeat in `beat_ms`, by the boot clock.
-    pub fn register_worker(&self, stats: Arc<CachePadded<WorkerStats>>, beat_ms: Arc<AtomicU64>) {
-        self.workers.lock().push(WatchedWorker { stats, beat_ms });
+    /// Watches a worker, which stores the time of each heartbeat in `beat_at`.
+    pub fn register_worker(&self, stats: Arc<CachePadded<WorkerStats>>, beat_at: Arc<AtomicBootTime>) {
+        self.workers.lock().push(WatchedWorker { stats, beat_at });
     }
 
     /// Measures how much the process was held up. One thread must call it every [`HEARTBEAT_INTERVAL_MS`].
-    pub fn record_pace(&self, now_ms: u64) {
-        let before_ms = self.paced_ms.swap(now_ms, Relaxed);
+    pub fn record_pace(&self, now: BootTime) {
+        let before = self.paced_at.swap(now, Relaxed);
         let delay_ms = self.delay_ms.load(Relaxed);
-        let delay_ms = match now_ms.saturating_sub(before_ms + USUAL_GAP_MS_MAX) {
-            late_ms @ 1.. if before_ms > 0 => (delay_ms + late_ms.min(DELAY_PER_GAP_MS_MAX)).min(DELAY_MS_MAX),
+        let delay_ms = match now.ms_since(before + USUAL_GAP_MS_MAX) {
+            late_ms @ 1.. if before > BootTime::ZERO => {
+                (delay_ms + late_ms.min(DELAY_PER_GAP_MS_MAX)).min(DELAY_MS_MAX)
+            }
             _ => delay_ms.saturating_sub(RECOVERY_PER_BEAT_MS),
         };
         self.delay_ms.store(delay_ms, Relaxed);
@@ -125,17 +128,17 @@ impl WorkerProgress {
 
 impl Node {
     /// Whether a worker has missed its last heartbeats. It misses none while the node is idle.
-    pub fn is_worker_unresponsive(&self, beat_ms: &AtomicU64, now_boot_ms: u64) -> bool {
-        let silent_ms = now_boot_ms.saturating_sub(beat_ms.load(Relaxed));
-        silent_ms.min(self.activity.awake_ms(now_boot_ms)) > UNRESPONSIVE_AFTER_MS
+    pub fn is_worker_unresponsive(&self, beat_at: &AtomicBootTime, now: BootTime) -> bool {
+        let silent_ms = now.ms_since(beat_at.load(Relaxed));
+        silent_ms.min(self.activity.awake_ms(now)) > UNRESPONSIVE_AFTER_MS
     }
 
     /// Whether neither the process nor one of its workers is being held up.
-    pub fn runs_well(&self, now_boot_ms: u64) -> bool {
-        let is_unresponsive = |worker: &WatchedWorker| self.is_worker_unresponsive(&worker.beat_ms, now_boot_ms);
+    pub fn runs_well(&self, now: BootTime) -> bool {
+        let is_unresponsive = |worker: &WatchedWorker| self.is_worker_unresponsive(&worker.beat_at, now);
 
         self.progress.pace() == Pace::Normal
-            && self.cluster.guard.may_run_requests(now_boot_ms)
+            && self.cluster.guard.may_run_requests(now)
             && !self.progress.workers.lock().iter().any(is_unresponsive)
     }
 
@@ -146,7 +149,7 @@ impl Node {
 
     /// Measures the node's pace. While the node is withdrawn, blocks the calling thread and all its tasks.
     pub fn block_while_withdrawn(&self) {
-        self.progress.record_pace(clock::boot_ms());
+        self.progress.record_pace(clock::boot_time());
         while self.is_withdrawn() {
             self.cluster.problems.raise(
                 ONGOING_PROBLEM_TTL,
@@ -155,20 +158,20 @@ impl Node {
                 "check its machine for swapping and a lack of CPU time; it returns when it has run well for 10 s",
             );
             thread::sleep(Duration::from_millis(HEARTBEAT_INTERVAL_MS));
-            self.progress.record_pace(clock::boot_ms());
+            self.progress.record_pace(clock::boot_time());
         }
     }
 }
 
 /// Increments a heartbeat counter, which shows that a worker's runtime executes its tasks. Runs on that worker until it
 /// ends.
-pub async fn run_worker_heartbeat(node: Arc<Node>, stats: Arc<CachePadded<WorkerStats>>, beat_ms: Arc<AtomicU64>) {
-    node.progress.register_worker(stats.clone(), beat_ms.clone());
+pub async fn run_worker_heartbeat(node: Arc<Node>, stats: Arc<CachePadded<WorkerStats>>, beat_at: Arc<AtomicBootTime>) {
+    node.progress.register_worker(stats.clone(), beat_at.clone());
     let mut ticks = node.activity.ticks(Duration::from_millis(HEARTBEAT_INTERVAL_MS));
     loop {
         ticks.tick().await;
         stats.beats.add(1);
-        beat_ms.store(clock::boot_ms(), Relaxed);
+        beat_at.store(clock::boot_time(), Relaxed);
     }
 }
 
@@ -232,7 +235,7 @@ impl StallWatch {
         );
         while is_stalled() {
             // The worker continues before this thread does, and must then refuse the writes behind its slow command.
-            node.cluster.guard.record_absence(clock::boot_ms());
+            node.cluster.guard.record_absence(clock::boot_time());
             thread::sleep(Duration::from_millis(HEARTBEAT_INTERVAL_MS));
         }
         tracing::warn!("the worker makes progress again, and the node continues");

@@ -11,10 +11,10 @@ use rondache_system::clock;
 
 /// The hints that follow from this node's keys under a rule.
 pub(super) fn of_rule(rule: &Rule) -> impl Iterator<Item = Problem> {
-    let now_ms = clock::unix_ms();
-    let longer_wait = rule.advised_wait_ms(now_ms).map(|wait_ms| longer_wait_hint(rule, wait_ms));
+    let now = clock::unix_time();
+    let longer_wait = rule.advised_wait_ms(now).map(|wait_ms| longer_wait_hint(rule, wait_ms));
 
-    rule.findings(now_ms).map(move |finding| describe(rule, finding)).chain(longer_wait)
+    rule.findings(now).map(move |finding| describe(rule, finding)).chain(longer_wait)
 }
 
 /// The rule's prefix for a sentence, which may be pasted into a shell along with its command.

@@ -8,7 +8,7 @@ use std::{
 
 use parking_lot::{Mutex, MutexGuard};
 use rondache_cluster::restart::NodeRun;
-use rondache_protocol::bus::replicate::SlotPosition;
+use rondache_protocol::{bus::replicate::SlotPosition, time::UnixTime};
 use tokio::sync::Notify;
 
 /// A client that has not polled for the result of its SAVE for this long is assumed to be gone.
@@ -60,8 +60,8 @@ pub struct State {
     pub took: Option<Duration>,
     /// The error of the last save, if it failed.
     pub failure: Option<String>,
-    /// The end of the last successful save (Unix time).
-    pub saved_ms: Option<u64>,
+    /// The end of the last successful save.
+    pub saved_at: Option<UnixTime>,
     /// The node's count of key changes when the last successful save began.
     pub saved_changes: u64,
     /// The keys that the last load has stored.

@@ -27,6 +27,7 @@ use rondache_peers::{
 use rondache_protocol::{
     bus::identity::Identity,
     command::{self, keys_of},
+    time::UnixTime,
 };
 use rondache_request::args::OwnedArgs;
 use rondache_status::{
@@ -176,7 +177,12 @@ fn slow_command(LoggedCommand { time_s, amount, args, .. }: LoggedCommand) -> Op
     let spec = command::spec(command::lookup(args.first()?)?);
     let keys = keys_of(spec, args.len(), |index| args.get(index).map_or(&[][..], Vec::as_slice)).unwrap_or_default();
     let key = keys.first().and_then(|key| args.get(key.index)).cloned();
-    Some(SlowCommand { at_ms: time_s * 1000, duration_us: amount, command: spec.name.to_uppercase(), key })
+    Some(SlowCommand {
+        time: UnixTime::from_ms(time_s * 1000),
+        duration_us: amount,
+        command: spec.name.to_uppercase(),
+        key,
+    })
 }
 
 impl Node {
@@ -232,13 +238,13 @@ impl Node {
     /// sessions are no such values. The caller must not hold any shard.
     pub fn expirations(&self) -> Vec<Expirations> {
         let settings = self.settings.load();
-        self.store.expirations(&settings.shield, &|db, key| key_purpose(&settings, db, key), clock::unix_ms())
+        self.store.expirations(&settings.shield, &|db, key| key_purpose(&settings, db, key), clock::unix_time())
     }
 
     /// The collections that this node has evicted lately, and still does not keep. The caller must not hold any shard.
     pub fn evictions(&self, user: &User) -> Evictions {
         let settings = self.settings.load();
-        let mut evicted = self.store.evicted_prefixes(clock::unix_ms());
+        let mut evicted = self.store.evicted_prefixes(clock::unix_time());
         evicted.retain(|it| !settings.keep.has(it.db, it.prefix.as_bytes()));
         if evicted.is_empty() {
             return Evictions::default();
@@ -261,9 +267,9 @@ impl Node {
 
     fn own_survey_details(&self) -> MemberDetails {
         let settings = self.settings.load();
-        let now_ms = clock::unix_ms();
+        let now = clock::unix_time();
         let counts = |rule: &Rule| {
-            let report = rule.report(now_ms);
+            let report = rule.report(now);
             RuleCounts {
                 prefix: String::from_utf8_lossy(&rule.prefix).into_owned(),
                 hits: report.hits,
@@ -397,7 +403,7 @@ impl Node {
             exempt_prefixes: exempt.map(|rule| &*rule.prefix).chain(kept).collect(),
             ttl_jitter_min_ms: settings.ttl_jitter_min_ms,
             sensitive_prefixes: gathered.members.iter().flat_map(|member| sensitive_prefixes(member)).collect(),
-            now_ms: clock::unix_ms(),
+            now: clock::unix_time(),
             join_flags,
             join_hint: &join_hint,
         };
@@ -421,7 +427,7 @@ impl Node {
         }
         Some(ks.peek(&key).map(|entry| KeyFacts {
             kind: entry.value().kind().name().to_owned(),
-            ttl_ms: entry.deadline_ms().map(|deadline_ms| deadline_ms.saturating_sub(ks.now_ms())),
+            ttl_ms: entry.deadline().map(|deadline| deadline.ms_since(ks.now())),
             bytes: entry.uncompressed_memory_usage() as u64,
         }))
     }

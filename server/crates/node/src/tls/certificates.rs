@@ -12,6 +12,7 @@ use pkcs8::{
 use rondache_config::tls::{
     CertUserField, ClientCertPolicy, TlsSettings, TlsVersions, refusal_cause, shell_word, signing_advice,
 };
+use rondache_protocol::time::BootTime;
 use rondache_system::clock;
 use tokio_rustls::rustls::{
     Error as RustlsError, RootCertStore, ServerConfig, SupportedProtocolVersion,
@@ -171,14 +172,14 @@ impl ProducesTickets for ExpiringTicketer {
     }
 
     fn encrypt(&self, session: &[u8]) -> Option<Vec<u8>> {
-        let deadline_ms = clock::boot_ms() + u64::from(self.lifetime_s) * 1000;
-        self.keys.encrypt(&[&deadline_ms.to_le_bytes(), session].concat())
+        let deadline = clock::boot_time() + u64::from(self.lifetime_s) * 1000;
+        self.keys.encrypt(&[&deadline.to_le_bytes(), session].concat())
     }
 
     fn decrypt(&self, ticket: &[u8]) -> Option<Vec<u8>> {
         let content = self.keys.decrypt(ticket)?;
-        let (deadline_ms, session) = content.split_first_chunk()?;
-        (clock::boot_ms() < u64::from_le_bytes(*deadline_ms)).then(|| session.to_vec())
+        let (deadline, session) = content.split_first_chunk()?;
+        (clock::boot_time() < BootTime::from_le_bytes(*deadline)).then(|| session.to_vec())
     }
 }
 

@@ -9,12 +9,15 @@ use std::{
 };
 
 use rondache_cluster::member::View;
-use rondache_protocol::bus::{
-    codec::{self, MESSAGE_LEN_MAX},
-    frame,
-    hello::{Accepter, HelloError, Peer, PendingAdmission, Purpose, Refusal},
-    identity::Identity,
-    record::RecordCipher,
+use rondache_protocol::{
+    bus::{
+        codec::{self, MESSAGE_LEN_MAX},
+        frame,
+        hello::{Accepter, HelloError, Peer, PendingAdmission, Purpose, Refusal},
+        identity::Identity,
+        record::RecordCipher,
+    },
+    time::{ComponentClock, ComponentTime},
 };
 use rondache_system::log_limit::LogRateLimiter;
 use serde::de::DeserializeOwned;
@@ -78,7 +81,7 @@ pub(crate) struct BusListener {
     /// Counts the control messages that wait for the coordinator.
     pub(crate) memory: Arc<dyn Meter>,
     /// Limits log lines about rejected connections.
-    pub(crate) refusal_log_limiter: Mutex<LogRateLimiter<Option<Discriminant<Refusal>>>>,
+    pub(crate) refusal_log_limiter: Mutex<LogRateLimiter<Option<Discriminant<Refusal>>, ComponentClock>>,
     /// When the listener started. The log rate limiter's clock counts from here.
     pub started: Instant,
 }
@@ -221,8 +224,8 @@ impl BusListener {
     }
 
     fn may_log(&self, from: IpAddr, kind: Option<Discriminant<Refusal>>) -> bool {
-        let now_ms = self.started.elapsed().as_millis() as u64;
-        self.refusal_log_limiter.lock().unwrap_or_else(PoisonError::into_inner).may_log(from, kind, now_ms)
+        let now = ComponentTime::from_duration(self.started.elapsed());
+        self.refusal_log_limiter.lock().unwrap_or_else(PoisonError::into_inner).may_log(from, kind, now)
     }
 
     async fn receive_control_messages(&self, mut stream: BusStream, from: Identity) {

@@ -11,9 +11,12 @@ use rondache_cluster::{
         seal::{DATAGRAM_LEN_MAX, DatagramKey, SealError, Sealer},
     },
 };
-use rondache_protocol::bus::{
-    hello::{Peer, Purpose},
-    identity::{ClusterId, Identity},
+use rondache_protocol::{
+    bus::{
+        hello::{Peer, Purpose},
+        identity::{ClusterId, Identity},
+    },
+    time::{ComponentClock, ComponentTime},
 };
 use rondache_status::problems::Problem;
 use rondache_system::log_limit::LogRateLimiter;
@@ -96,7 +99,7 @@ pub(super) struct Driver {
     /// Encrypts and decrypts datagrams. Set once the node is in a cluster.
     sealer: Option<Sealer>,
     /// Limits log lines about dropped datagrams, by error. The kind `None` stands for an address that is not admitted.
-    refusal_log_limiter: LogRateLimiter<Option<SealError>>,
+    refusal_log_limiter: LogRateLimiter<Option<SealError>, ComponentClock>,
     /// The instant from which the driver's clock counts.
     started: Instant,
     next_seed_poll_at: Instant,
@@ -117,7 +120,7 @@ impl Driver {
     ) -> Self {
         let mut this = Self {
             ends,
-            membership: Membership::new(me, tuning, fastrand::u64(..), 0),
+            membership: Membership::new(me, tuning, fastrand::u64(..), ComponentTime::ZERO),
             reach: Reachability::new(credentials.clone()),
             credentials,
             search,
@@ -161,7 +164,7 @@ impl Driver {
 
         loop {
             self.process_membership_outputs();
-            let due = self.started + Duration::from_millis(self.membership.next_due_ms());
+            let due = self.started + self.membership.next_due().as_duration();
             tokio::select! {
                 readable = self.ends.udp.readable() => match readable {
                     // A flood of datagrams must not delay the connections of this thread.
@@ -176,7 +179,7 @@ impl Driver {
                         self.on_inbound(inbound);
                     }
                 }
-                Some(absent) = self.ends.absent.recv() => self.membership.on_connection_refused(self.now_ms(), absent),
+                Some(absent) = self.ends.absent.recv() => self.membership.on_connection_refused(self.now(), absent),
                 Some(command) = self.ends.commands.recv() => self.on_command(command),
                 Ok(()) = keys.changed() => self.update_datagram_secrets(),
                 Some(_) = self.probes.join_next() => {}
@@ -189,15 +192,15 @@ impl Driver {
             // Check the timers after every event, so that they also run in time during a flood of datagrams. Read the
             // waiting datagrams first. Otherwise, on a busy machine, a timer would suspect a member whose reply is
             // already waiting in the socket.
-            if self.now_ms() >= self.membership.next_due_ms() {
+            if self.now() >= self.membership.next_due() {
                 self.read_datagrams();
                 self.on_tick();
             }
         }
     }
 
-    fn now_ms(&self) -> u64 {
-        self.started.elapsed().as_millis() as u64
+    fn now(&self) -> ComponentTime {
+        ComponentTime::from_duration(self.started.elapsed())
     }
 
     fn enter_cluster(&mut self, welcome: JoinResult) {
@@ -209,7 +212,7 @@ impl Driver {
         self.sealer = Some(Sealer::new(&datagram_key, self.credentials.identity()));
         self.update_datagram_secrets();
         self.add_datagram_keys(&other_keys);
-        self.membership.on_seed_member_list(self.now_ms(), members);
+        self.membership.on_seed_member_list(self.now(), members);
         // The view is published first, because the threads that wait for the node to join read it next.
         self.publish_view();
         self.ends.joined.send_replace(Some(JoinedCluster { facts, role }));
@@ -222,7 +225,7 @@ impl Driver {
     }
 
     fn on_tick(&mut self) {
-        self.membership.tick(self.now_ms());
+        self.membership.tick(self.now());
         let now = Instant::now();
         if self.departure.as_ref().is_some_and(|(_, at)| now >= *at)
             && let Some((told, _)) = self.departure.take()
@@ -269,7 +272,7 @@ impl Driver {
         if let Some(welcome) = welcome {
             self.add_datagram_keys(&[&[welcome.datagram_key], &welcome.other_keys[..]].concat());
             self.send_datagram_keys_to(&welcome.members);
-            self.membership.on_seed_member_list(self.now_ms(), welcome.members);
+            self.membership.on_seed_member_list(self.now(), welcome.members);
         }
 
         self.at_seeds = others.iter().map(|other| other.facts.id).collect();
@@ -396,7 +399,7 @@ impl Driver {
     }
 
     fn on_gossip_payload(&mut self, payload: &[u8]) {
-        if let Err(error) = self.membership.on_gossip_payload(self.now_ms(), payload) {
+        if let Err(error) = self.membership.on_gossip_payload(self.now(), payload) {
             self.ends.stats.add(GossipCount::DatagramsMalformed, 1);
             tracing::debug!(%error, "dropped a datagram");
         }
@@ -448,8 +451,8 @@ impl Driver {
 
     fn refuse_datagram(&mut self, from: SocketAddr, kind: Option<SealError>, reason: &dyn std::fmt::Display) {
         self.ends.stats.add(GossipCount::DatagramsRefused, 1);
-        let now_ms = self.now_ms();
-        if self.refusal_log_limiter.may_log(from.ip(), kind, now_ms) {
+        let now = self.now();
+        if self.refusal_log_limiter.may_log(from.ip(), kind, now) {
             tracing::warn!(%from, "dropped a datagram on the bus port: {reason}");
         }
     }
@@ -465,7 +468,7 @@ impl Driver {
         match message {
             Control::Members(message) => {
                 if self.reach.accepts_gossip_of(from.id) {
-                    self.membership.on_exchange(self.now_ms(), from, message);
+                    self.membership.on_exchange(self.now(), from, message);
                 }
             }
             Control::Datagram(datagram) => self.on_tcp_datagram(&datagram),
@@ -534,7 +537,7 @@ impl Driver {
             {
                 Answer::Refused(reason)
             }
-            Question::Join(id, info) if id == facts.id => match self.membership.on_joiner(self.now_ms(), *info) {
+            Question::Join(id, info) if id == facts.id => match self.membership.on_joiner(self.now(), *info) {
                 true => Answer::Welcome { facts, datagram_key, members: self.membership.member_records() },
                 false => Answer::Returning,
             },
@@ -549,14 +552,14 @@ impl Driver {
     }
 
     fn on_command(&mut self, command: DriverCommand) {
-        let now_ms = self.now_ms();
+        let now = self.now();
         match command {
-            DriverCommand::Change(change) => self.membership.update_own_info(now_ms, change),
-            DriverCommand::Forget(member) => _ = self.membership.forget(now_ms, member),
+            DriverCommand::Change(change) => self.membership.update_own_info(now, change),
+            DriverCommand::Forget(member) => _ = self.membership.forget(now, member),
             // The node has not joined a cluster, so there is no member to notify.
             DriverCommand::Depart(told) if self.sealer.is_none() => drop(told.send(())),
             DriverCommand::Depart(told) => {
-                self.membership.depart(now_ms);
+                self.membership.depart(now);
                 self.departure = Some((told, Instant::now() + Duration::from_millis(500)));
             }
         }

@@ -14,7 +14,7 @@ use rondache_cluster::{
     },
     simulation::info,
 };
-use rondache_protocol::{bus::identity::ClusterId, slot::WholeDatabases};
+use rondache_protocol::{bus::identity::ClusterId, slot::WholeDatabases, time::UnixTime};
 use tokio::{net::UdpSocket, time::timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -81,7 +81,7 @@ fn options(id: u128, secret: &str, shutdown: &CancellationToken) -> (Options, So
             seeds: Vec::new(),
             saved: None,
             nodes_expected: Some(1),
-            catalog: crate::Cluster::new(info(id, 0).identity.id, 0, &Default::default()).catalog,
+            catalog: crate::Cluster::new(info(id, 0).identity.id, UnixTime::ZERO, &Default::default()).catalog,
             whole_databases: WholeDatabases::default(),
         },
         tuning: GossipSettings { forget_after: Duration::from_secs(60), ..GossipSettings::default() },
@@ -283,7 +283,7 @@ async fn node_that_restarted_the_cluster_alone_is_heard_by_a_member_without_seed
     // The proxy does not listen yet, so the second node cannot reach the first.
     let proxy = tokio::net::TcpSocket::new_v4().unwrap();
     proxy.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
-    let mut saved = SavedMember { info: first.me.clone(), seen_ms: rondache_system::clock::unix_ms() };
+    let mut saved = SavedMember { info: first.me.clone(), seen_at: rondache_system::clock::unix_time() };
     saved.info.addrs.bus = proxy.local_addr().unwrap();
 
     let (mut options, bus) = options(2, "s", &shutdown);

@@ -66,17 +66,17 @@ impl<'n> CompactorThread<'n> {
         while !node.shutdown.is_cancelled() {
             node.memory.process_allocator().inspect(|allocator| allocator.bypass_thread_cache());
             let settings = node.settings.load();
-            let now_ms = clock::boot_ms();
-            let task = self.policy.plan(&settings, work, now_ms);
-            self.compactor.assign(task, now_ms);
-            self.policy.report(&self.compactor, &settings, now_ms);
+            let now = clock::boot_time();
+            let task = self.policy.plan(&settings, work, now);
+            self.compactor.assign(task, now);
+            self.policy.report(&self.compactor, &settings, now);
 
             if self.compactor.has_work() {
                 node.stay_awake();
                 self.work_until_next_plan();
             }
             work = self.finish_work();
-            self.policy.report(&self.compactor, &settings, now_ms);
+            self.policy.report(&self.compactor, &settings, now);
 
             if !self.compactor.has_work() && !node.activity.park_if_idle() {
                 thread::park_timeout(IDLE_INTERVAL);

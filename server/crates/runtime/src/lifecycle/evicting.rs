@@ -47,7 +47,7 @@ pub(super) async fn run(node: Arc<Node>) {
         node.memory.advance_kept_keys_scan(&node.store, &node.settings.load(), KEPT_KEY_SCAN_STEPS_PER_TICK);
 
         let began = Instant::now();
-        while began.elapsed() < TICK && node.may_remove_keys(clock::unix_ms()) && node.memory.lower_limit_one_step() {
+        while began.elapsed() < TICK && node.may_remove_keys(clock::unix_time()) && node.memory.lower_limit_one_step() {
             let step_began = Instant::now();
             // Ignore a failure: if the policy finds nothing more to evict, clients' writes get OOM.
             with_background_keyspace(&node, |ks, settings, rng| node.memory.make_room(ks, settings, rng));

@@ -112,20 +112,20 @@ impl ExpiryRounds {
     /// offers a lease to clients that wait for one.
     fn run_time_slice(&mut self, node: &Node, slice_len: Duration) -> TimeSliceOutcome {
         // Read the time first, so that a freeze after the check cannot make further keys expire.
-        let now_ms = clock::unix_ms();
-        if !node.may_remove_keys(now_ms) {
+        let now = clock::unix_time();
+        if !node.may_remove_keys(now) {
             return TimeSliceOutcome { visited: 0, expired: 0, ends_round: true };
         }
 
         let started = Instant::now();
         let settings = node.settings.load();
         let options = Options {
-            retention: settings.cluster.write_id_retention(clock::boot_ms()),
+            retention: settings.cluster.write_id_retention(clock::boot_time()),
             frees_lazily: settings.frees_expired_lazily,
             rules: Some(&settings.shield),
             ..Options::default()
         };
-        let mut ks = Keyspace::with_options(&node.store, &node.hub, CommandContext::background_at(now_ms), options);
+        let mut ks = Keyspace::with_options(&node.store, &node.hub, CommandContext::background_at(now), options);
 
         let mut slice = TimeSliceOutcome { visited: 0, expired: 0, ends_round: false };
         loop {
@@ -158,7 +158,7 @@ impl ExpiryRounds {
         let us = started.elapsed().as_micros() as u64;
         node.housekeeping.count_work(us);
         if (1..=us / 1000).contains(&settings.latency_threshold_ms) {
-            node.latency.add("expire-cycle", ks.now_ms() / 1000, us / 1000);
+            node.latency.add("expire-cycle", ks.now().as_secs(), us / 1000);
         }
         slice
     }
@@ -167,24 +167,25 @@ impl ExpiryRounds {
 #[cfg(test)]
 mod tests {
     use rondache_config::settings::Settings;
+    use rondache_protocol::time::UnixTime;
     use rondache_store::keyspace::Ttl;
 
     use super::*;
 
     fn key_count(node: &Node) -> usize {
-        let command_context = CommandContext::background_at(0);
+        let command_context = CommandContext::background_at(UnixTime::ZERO);
         Keyspace::new(&node.store, &node.hub, command_context).len()
     }
 
     fn node_with_expired_keys(count: u32) -> Arc<Node> {
         let node = Node::new(Settings::default());
-        let command_context = CommandContext::background_at(0);
+        let command_context = CommandContext::background_at(UnixTime::ZERO);
         let mut ks = Keyspace::new(&node.store, &node.hub, command_context);
         for index in 0..count {
             let name = index.to_string();
             let key = ks.key(name.as_bytes());
             ks.hold_shard(key.shard());
-            ks.put_string(&key, b"v", Ttl::At(1));
+            ks.put_string(&key, b"v", Ttl::At(UnixTime::from_ms(1)));
         }
         ks.release();
         drop(ks);

@@ -112,7 +112,8 @@ impl LocalNode {
             && !waits
             && (spec.flags.contains(Flags::READONLY) || !self.may_await_replicas(spec.flags))
             && !is_stopped
-            && (!self.node.cluster.routing.is_clustered() || self.node.cluster.guard.may_run_requests(clock::boot_ms()))
+            && (!self.node.cluster.routing.is_clustered()
+                || self.node.cluster.guard.may_run_requests(clock::boot_time()))
     }
 }
 
@@ -126,7 +127,7 @@ impl CallContext {
     fn new(node: &Arc<Node>) -> Self {
         let nowhere = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let mut session =
-            Session::new(node.clients.create_unregistered(nowhere, nowhere, clock::unix_ms()), Caller::Embedding);
+            Session::new(node.clients.create_unregistered(nowhere, nowhere, clock::unix_time()), Caller::Embedding);
         session.resp = RespVersion::V3;
         let parser = RequestParser::new(RequestLimits::default());
         Self { worker: Worker::without_sockets(node), session, parser, reply: Vec::new() }

@@ -14,6 +14,7 @@ use rondache_admin::History;
 use rondache_advice::{Forecast, ScenarioSize};
 use rondache_config::settings::EvictionPolicy;
 use rondache_node::{Node, report::histogram::Distribution};
+use rondache_protocol::time::UnixTime;
 use rondache_request::table;
 use rondache_status::survey::RecentTraffic;
 use rondache_store::sample::{self, Policy, SamplerInputs};
@@ -44,7 +45,7 @@ pub(super) fn spawn(node: &Arc<Node>, sockets: Vec<TcpListener>) -> io::Result<t
         history: Arc::default(),
     };
     observer.tick(&node);
-    observer.update_console(&node, clock::unix_ms());
+    observer.update_console(&node, clock::unix_time());
 
     let mut inbox = node.survey.open_inbox();
     let run = async move {
@@ -91,8 +92,8 @@ struct Counters {
 impl Counters {
     fn of(node: &Node) -> Self {
         let reads = node.hits_and_misses();
-        let now_ms = clock::unix_ms();
-        let saved = node.settings.load().shield.iter().map(|rule| rule.report(now_ms).saved).sum();
+        let now = clock::unix_time();
+        let saved = node.settings.load().shield.iter().map(|rule| rule.report(now).saved).sum();
         let evictions = node.stats.sum(|worker| worker.evicted.get());
         let counts = [node.stats.sum(|worker| worker.executed.get()), reads.hits, reads.misses, saved, evictions];
         Self { at: Instant::now(), counts, times: node.stats.latency_of_commands(0..table::command_counter_count()) }
@@ -122,7 +123,7 @@ impl ConsoleStatsCollector {
     fn tick(&mut self, node: &Node) {
         let settings = node.settings.load();
         let shape = node.cluster_shape();
-        let now_ms = clock::unix_ms();
+        let now = clock::unix_time();
         let limit_bytes = settings.maxmemory_bytes;
         let size = Some((limit_bytes, settings.maxmemory_policy, shape));
         if std::mem::replace(&mut self.size, size) != size {
@@ -136,32 +137,32 @@ impl ConsoleStatsCollector {
                 * shape.relative_room(size, whole_share)
         });
         let policy = sampler_policy_for(settings.maxmemory_policy);
-        node.store.sampler().tick(&SamplerInputs { limit_bytes, rooms, policy, now_ms });
+        node.store.sampler().tick(&SamplerInputs { limit_bytes, rooms, policy, now });
 
         if self.status_checked_at.elapsed() >= STATUS_INTERVAL {
             self.status_checked_at = Instant::now();
-            self.update_console(node, now_ms);
+            self.update_console(node, now);
         }
     }
 
     /// Corrects the sample, and returns the coming peak of loads per second. `None`: requests need the CPU time.
-    fn scan_sampled_keys(&mut self, node: &Node, now_ms: u64) -> Option<u64> {
+    fn scan_sampled_keys(&mut self, node: &Node, now: UnixTime) -> Option<u64> {
         let has_cpu_time = quota::rest_after(Duration::ZERO, Priority::Optional).is_zero();
         if !has_cpu_time && self.scanned_at.elapsed() < SCAN_INTERVAL_MAX {
             return None;
         }
 
         self.scanned_at = Instant::now();
-        node.store.reconcile_sample_with_keys(now_ms);
+        node.store.reconcile_sample_with_keys(now);
         Some(Forecast::peak_of_one_node(&node.expirations(), node.cluster_shape().nodes))
     }
 
-    fn update_console(&mut self, node: &Node, now_ms: u64) {
+    fn update_console(&mut self, node: &Node, now: UnixTime) {
         let is_step = self.counters.at.elapsed() >= CHART_INTERVAL;
         let mut pulse = node.survey.pulse();
         if is_step {
             let before = std::mem::replace(&mut self.counters, Counters::of(node));
-            let avalanche_loads_per_s = self.scan_sampled_keys(node, now_ms).unwrap_or(pulse.avalanche_loads_per_s);
+            let avalanche_loads_per_s = self.scan_sampled_keys(node, now).unwrap_or(pulse.avalanche_loads_per_s);
             pulse = RecentTraffic { avalanche_loads_per_s, ..self.counters.traffic_since(&before) };
         }
 
@@ -171,9 +172,9 @@ impl ConsoleStatsCollector {
         node.check_invalidators();
 
         let status = node.cluster.status(&node.settings.load());
-        self.history.record_status_changes(&status, now_ms);
+        self.history.record_status_changes(&status, now);
         if is_step {
-            self.history.add_point(&status.recent_traffic_of_members(pulse), now_ms);
+            self.history.add_point(&status.recent_traffic_of_members(pulse), now);
         }
     }
 }

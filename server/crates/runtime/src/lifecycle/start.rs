@@ -217,7 +217,7 @@ impl RunningNode {
         node.apply_settings();
         let settings = node.settings.load();
         if settings.shield.has_lag() {
-            node.store.treat_all_keys_as_changed(rondache_system::clock::unix_ms());
+            node.store.treat_all_keys_as_changed(rondache_system::clock::unix_time());
         }
 
         let (workers, mut threads) = Workers::start(&node, settings.threads).map_err(StartError::Thread)?;

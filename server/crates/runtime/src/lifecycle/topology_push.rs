@@ -43,12 +43,13 @@ mod tests {
 
     use rondache_config::settings::Settings;
     use rondache_connections::client::Client;
+    use rondache_protocol::time::UnixTime;
 
     use super::*;
 
     fn client(node: &Node, wants: bool, is_resp3: bool) -> Arc<Client> {
         let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
-        let client = node.clients.register(addr, addr, -1, 0);
+        let client = node.clients.register(addr, addr, -1, UnixTime::ZERO);
         if wants {
             client.subscribe_to_topology();
         }

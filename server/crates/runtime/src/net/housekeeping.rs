@@ -10,6 +10,7 @@ use rondache_connections::{
 };
 use rondache_memory::budget::SMALL_BUFFER_BYTES_MAX;
 use rondache_node::Node;
+use rondache_protocol::time::UnixTime;
 use rondache_system::clock;
 
 /// How often tracking data is cleaned up, and the memory of clients is checked.
@@ -34,7 +35,7 @@ pub(crate) async fn run(node: Arc<Node>) {
 
         count = count.wrapping_add(1);
         if count.is_multiple_of(TICKS_PER_SWEEP) || node.activity.is_idle() {
-            close_idle_and_slow_clients(&node, clock::unix_ms());
+            close_idle_and_slow_clients(&node, clock::unix_time());
         }
     }
 }
@@ -45,7 +46,7 @@ pub(crate) async fn sweep_tracked_keys(node: Arc<Node>) {
 }
 
 /// Closes clients that have been idle for longer than `timeout`, or over their soft output limit for too long.
-fn close_idle_and_slow_clients(node: &Node, now_ms: u64) {
+fn close_idle_and_slow_clients(node: &Node, now: UnixTime) {
     let settings = node.settings.load();
     for client in node.clients.all() {
         if client.mailbox.waiting_bytes() > 0
@@ -53,14 +54,14 @@ fn close_idle_and_slow_clients(node: &Node, now_ms: u64) {
         {
             tracing::warn!(client = client.id, "closing a client that fell too far behind with its output");
         }
-        if exceeds_idle_timeout(&client, &settings, now_ms) {
+        if exceeds_idle_timeout(&client, &settings, now) {
             client.mailbox.close(CloseReason::Idle);
         }
     }
 }
 
-fn exceeds_idle_timeout(client: &Client, settings: &Settings, now_ms: u64) -> bool {
-    let idle_ms = client.idle_ms(now_ms);
+fn exceeds_idle_timeout(client: &Client, settings: &Settings, now: UnixTime) -> bool {
+    let idle_ms = client.idle_ms(now);
     if settings.idle_timeout_s == 0 || idle_ms <= settings.idle_timeout_s.saturating_mul(1000) {
         return false;
     }

@@ -18,6 +18,7 @@ use std::{
 
 use rondache_node::{Node, session::caller::PortKind};
 use rondache_peers::catalog::Catalog;
+use rondache_protocol::time::BootTime;
 use rondache_system::limits;
 use socket2::{Domain, SockAddr, SockRef, Socket, TcpKeepalive, Type};
 use tokio::net::{TcpListener, UnixListener};
@@ -114,21 +115,21 @@ pub(crate) async fn run_accept_loop(port: Port, node: Arc<Node>, workers: Worker
     let listener = Listener::new(socket)?;
     let files_max = limits::open_files_max_for_clients();
     let guard = &node.cluster.guard;
-    let mut waiting_since_ms = guard.away_until_ms();
+    let mut waiting_since = guard.away_until();
 
     loop {
         // After an absence of the node, the clients in the accept queue may have sent late writes.
-        let away_until_ms = guard.away_until_ms();
-        let has_backlog = waiting_since_ms < away_until_ms && !node.shutdown.is_cancelled();
+        let away_until = guard.away_until();
+        let has_backlog = waiting_since < away_until && !node.shutdown.is_cancelled();
         let accepted = if has_backlog && let Some(accepted) = listener.accept_waiting() {
             accepted
         } else {
-            waiting_since_ms = away_until_ms;
+            waiting_since = away_until;
             tokio::select! {
                 biased;
                 () = node.shutdown.cancelled() => return Ok(()),
                 accepted = listener.accept() => accepted,
-                () = guard.wait_for_absence(away_until_ms) => continue,
+                () = guard.wait_for_absence(away_until) => continue,
             }
         };
 
@@ -144,7 +145,7 @@ pub(crate) async fn run_accept_loop(port: Port, node: Arc<Node>, workers: Worker
                 }
                 node.stats.count_connection();
                 set_options(&socket, node.settings.load().tcp_keepalive_s);
-                workers.serve_client(&node, Accepted { socket, peer, purpose, uses_tls, waiting_since_ms }).await;
+                workers.serve_client(&node, Accepted { socket, peer, purpose, uses_tls, waiting_since }).await;
             }
             Err(error) => {
                 tracing::warn!(%error, "could not accept a connection");
@@ -204,8 +205,8 @@ pub(crate) struct Accepted {
     pub(crate) purpose: PortKind,
     /// Whether the connection begins with a TLS handshake.
     pub(crate) uses_tls: bool,
-    /// The client has not connected before this time, by the boot clock.
-    pub(crate) waiting_since_ms: u64,
+    /// The client has not connected before this time.
+    pub(crate) waiting_since: BootTime,
 }
 
 impl Accepted {

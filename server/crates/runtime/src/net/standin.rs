@@ -12,10 +12,7 @@
 
 use std::{
     cell::{Cell, RefCell},
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
+    sync::{Arc, atomic::Ordering::Relaxed},
 };
 
 use hashbrown::HashMap;
@@ -38,6 +35,7 @@ use rondache_protocol::{
         request::{ParseStep, RequestLimits, RequestParser},
         writer::{ReplyWriter, RespVersion},
     },
+    time::AtomicBootTime,
 };
 use rondache_request::{
     args::{Args, OwnedArgs},
@@ -69,14 +67,14 @@ thread_local! {
     /// The worker's node. [`serve_idle_clients`] takes it out while it runs, which prevents re-entry.
     static NODE: Cell<Option<Arc<Node>>> = const { Cell::new(None) };
     /// The time of the worker's last heartbeat.
-    static BEAT_MS: RefCell<Arc<AtomicU64>> = RefCell::default();
+    static BEAT_AT: RefCell<Arc<AtomicBootTime>> = RefCell::default();
     /// A second worker state, for commands that run while a script occupies the regular one. Created on first use.
     static WORKER: RefCell<Option<Worker>> = const { RefCell::new(None) };
 }
 
 /// Sets up this thread to serve its connections while a script blocks it.
-pub(super) fn install_busy_script_handler(node: &Arc<Node>, beat_ms: Arc<AtomicU64>) {
-    BEAT_MS.set(beat_ms);
+pub(super) fn install_busy_script_handler(node: &Arc<Node>, beat_at: Arc<AtomicBootTime>) {
+    BEAT_AT.set(beat_at);
     NODE.set(Some(node.clone()));
     node.store.set_busy_script_hook(serve_idle_clients);
 }
@@ -134,7 +132,7 @@ fn serve_idle_clients() {
         serve_during_busy_script(&node, &client, &transport);
     }
 
-    let held_up_ms = clock::boot_ms().saturating_sub(BEAT_MS.with_borrow(|beat_ms| beat_ms.load(Relaxed)));
+    let held_up_ms = clock::boot_time().ms_since(BEAT_AT.with_borrow(|beat_at| beat_at.load(Relaxed)));
     if held_up_ms > HARMLESS_SCRIPT_MS_MAX && !node.cluster.routing.is_alone() {
         SOCKETS.with_borrow(|sockets| sockets.values().for_each(|(client, _)| mark_input_as_late(client)));
     }

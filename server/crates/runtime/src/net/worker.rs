@@ -8,7 +8,7 @@ use std::{
     io,
     sync::{
         Arc,
-        atomic::{AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicUsize, Ordering},
     },
     thread,
     time::Duration,
@@ -22,6 +22,7 @@ use rondache_node::{
     state::{activity::IDLE_ROUND_MS, progress},
 };
 use rondache_peers::{bus::stream::DetachedStream, routing::guard::HEARTBEAT_INTERVAL_MS};
+use rondache_protocol::time::{AtomicBootTime, BootTime};
 use rondache_system::clock;
 use tokio::{sync::mpsc, task::JoinSet};
 
@@ -69,19 +70,19 @@ struct Queue {
     sender: mpsc::Sender<WorkerQueueItem>,
     /// Locked by the worker while it takes an entry, and by [`Workers::reassign_stuck_connections`].
     receiver: Mutex<mpsc::Receiver<WorkerQueueItem>>,
-    /// When an entry was last added to the empty queue (by [`clock::boot_ms`]).
-    waiting_since_ms: AtomicU64,
-    /// When the worker's runtime last ran a timer (by [`clock::boot_ms`]).
-    last_heartbeat_ms: Arc<AtomicU64>,
+    /// When an entry was last added to the empty queue.
+    waiting_since: AtomicBootTime,
+    /// When the worker's runtime last ran a timer.
+    last_heartbeat_at: Arc<AtomicBootTime>,
 }
 
 impl Queue {
     /// Starts a worker, and returns its queue.
     fn start_worker(node: &Arc<Node>, index: usize) -> io::Result<(Arc<Self>, thread::JoinHandle<()>)> {
         let (sender, receiver) = mpsc::channel(WORKER_QUEUE_LEN_MAX);
-        let waiting_since_ms = AtomicU64::new(0);
-        let last_heartbeat_ms = Arc::new(AtomicU64::new(clock::boot_ms()));
-        let queue = Arc::new(Self { sender, receiver: Mutex::new(receiver), waiting_since_ms, last_heartbeat_ms });
+        let waiting_since = AtomicBootTime::new(BootTime::ZERO);
+        let last_heartbeat_at = Arc::new(AtomicBootTime::new(clock::boot_time()));
+        let queue = Arc::new(Self { sender, receiver: Mutex::new(receiver), waiting_since, last_heartbeat_at });
         let runtime = node.memory.build_metered_runtime()?;
         let of_thread = (node.clone(), queue.clone());
         let thread = node
@@ -94,23 +95,23 @@ impl Queue {
         self.sender.capacity() == self.sender.max_capacity()
     }
 
-    fn ms_since_heartbeat(&self, now_ms: u64) -> u64 {
-        now_ms.saturating_sub(self.last_heartbeat_ms.load(Ordering::Relaxed))
+    fn ms_since_heartbeat(&self, now: BootTime) -> u64 {
+        now.ms_since(self.last_heartbeat_at.load(Ordering::Relaxed))
     }
 
-    fn is_worker_unresponsive(&self, node: &Node, now_ms: u64) -> bool {
-        node.is_worker_unresponsive(&self.last_heartbeat_ms, now_ms)
+    fn is_worker_unresponsive(&self, node: &Node, now: BootTime) -> bool {
+        node.is_worker_unresponsive(&self.last_heartbeat_at, now)
     }
 
-    fn is_busy(&self, node: &Node, now_ms: u64) -> bool {
-        self.is_worker_unresponsive(node, now_ms)
-            || !self.is_empty() && now_ms.saturating_sub(self.waiting_since_ms.load(Ordering::Relaxed)) > BUSY_AFTER_MS
+    fn is_busy(&self, node: &Node, now: BootTime) -> bool {
+        self.is_worker_unresponsive(node, now)
+            || !self.is_empty() && now.ms_since(self.waiting_since.load(Ordering::Relaxed)) > BUSY_AFTER_MS
     }
 
     /// Adds something to the queue. Returns it if the queue is full, or if the worker has ended.
     fn push(&self, incoming: WorkerQueueItem) -> Result<(), WorkerQueueItem> {
         if self.is_empty() {
-            self.waiting_since_ms.store(clock::boot_ms(), Ordering::Relaxed);
+            self.waiting_since.store(clock::boot_time(), Ordering::Relaxed);
         }
         self.sender.try_send(incoming).map_err(|error| match error {
             mpsc::error::TrySendError::Full(back) | mpsc::error::TrySendError::Closed(back) => back,
@@ -163,24 +164,24 @@ impl Workers {
     /// Returns a worker that is not busy. If a script holds up all workers, returns a reserve worker, and starts one if
     /// needed. `None`: no worker is free.
     fn find_free_worker(&self, node: &Arc<Node>) -> Option<Arc<Queue>> {
-        let now_ms = clock::boot_ms();
-        if let Some(free) = self.round_robin(&self.next_client).find(|queue| !queue.is_busy(node, now_ms)) {
+        let now = clock::boot_time();
+        if let Some(free) = self.round_robin(&self.next_client).find(|queue| !queue.is_busy(node, now)) {
             return Some(free.clone());
         }
 
-        if !node.scripts.busy.is_busy() || !self.queues.iter().all(|queue| queue.is_worker_unresponsive(node, now_ms)) {
+        if !node.scripts.busy.is_busy() || !self.queues.iter().all(|queue| queue.is_worker_unresponsive(node, now)) {
             return None;
         }
 
         let mut reserve = self.reserve.lock();
         if reserve.len() < RESERVE_WORKERS_MAX
-            && reserve.iter().all(|(queue, _)| queue.is_worker_unresponsive(node, now_ms))
+            && reserve.iter().all(|(queue, _)| queue.is_worker_unresponsive(node, now))
         {
             let started = Queue::start_worker(node, self.queues.len() + reserve.len());
             reserve.extend(started.inspect_err(|error| tracing::error!(%error, "cannot start a reserve worker")));
         }
 
-        reserve.iter().map(|(queue, _)| queue).find(|queue| !queue.is_worker_unresponsive(node, now_ms)).cloned()
+        reserve.iter().map(|(queue, _)| queue).find(|queue| !queue.is_worker_unresponsive(node, now)).cloned()
     }
 
     /// Moves new connections from the queue of an unresponsive worker to a free worker. Runs until the node shuts down.
@@ -191,11 +192,11 @@ impl Workers {
             for queue in self.queues.iter().chain(&reserve) {
                 // Keep the node awake if a worker misses its heartbeats, because an idle node does not detect stuck
                 // workers.
-                if queue.ms_since_heartbeat(clock::boot_ms()) > 2 * IDLE_ROUND_MS {
+                if queue.ms_since_heartbeat(clock::boot_time()) > 2 * IDLE_ROUND_MS {
                     node.stay_awake();
                 }
 
-                while queue.is_worker_unresponsive(&node, clock::boot_ms())
+                while queue.is_worker_unresponsive(&node, clock::boot_time())
                     && let Some(free) = (!queue.is_empty()).then(|| self.find_free_worker(&node)).flatten()
                     && let Ok(room) = free.sender.try_reserve()
                     && let Ok(incoming) = { queue.receiver.lock().try_recv() }
@@ -240,12 +241,12 @@ impl Workers {
 
 fn run(index: usize, runtime: tokio::runtime::Runtime, node: Arc<Node>, queue: Arc<Queue>) {
     let worker = Worker::with_sockets(&node);
-    standin::install_busy_script_handler(&node, queue.last_heartbeat_ms.clone());
+    standin::install_busy_script_handler(&node, queue.last_heartbeat_at.clone());
     let stats = worker.runner.tools.stats.clone();
     WORKER.set(Some(worker));
 
     runtime.block_on(async {
-        tokio::spawn(progress::run_worker_heartbeat(node.clone(), stats, queue.last_heartbeat_ms.clone()));
+        tokio::spawn(progress::run_worker_heartbeat(node.clone(), stats, queue.last_heartbeat_at.clone()));
         let tracker = tokio_util::task::TaskTracker::new();
         if index == 0 {
             // Only worker 0 forwards pub/sub messages to other nodes, so that a client's messages keep their order.

@@ -211,7 +211,7 @@ impl<'e> EntryNode<'e> {
                 return Progress::Waiting;
             }
 
-            if node.cluster.guard.was_away_since(self.session.input_since_ms, clock::boot_ms()) {
+            if node.cluster.guard.was_away_since(self.session.input_since, clock::boot_time()) {
                 remote.fail_late_writes();
             }
             let must_yield = self.send_or_run_requests(key, routing, now);
@@ -288,7 +288,7 @@ impl<'e> EntryNode<'e> {
         let Some(mut remote) = self.worker.links.check_out_batch(key) else { return false };
         // If the process was frozen while the requests waited, other nodes may have taken over its slots. Run nothing
         // until the node has checked that it still owns them.
-        let may_run = self.node.cluster.guard.may_run_requests(clock::boot_ms());
+        let may_run = self.node.cluster.guard.may_run_requests(clock::boot_time());
         let mut rest = if may_run { local_indexes } else { &[] };
         self.worker.runner.tools.scratch.clear();
 
@@ -352,7 +352,7 @@ impl<'e> EntryNode<'e> {
             session.remote.preface = preface;
             if let Kind::Plain(_) = remote.kind {
                 // If one of the requests stalls the node, the writes behind it are late.
-                session.input_since_ms = own.input_since_ms;
+                session.input_since = own.input_since;
             }
             worker.run_group(node, (&mut session, &mut own.watch), &group, out)
         };
@@ -404,7 +404,7 @@ fn note_load_wait(session: &mut Session, remote: &RemoteBatch) {
     if let Some(reads) = remote.waiting_reads() {
         let wait = &mut session.read_wait;
         wait.is_over |= reads.is_over;
-        wait.since_ms = wait.since_ms.or_else(|| reads.has_waited.then(clock::unix_ms));
+        wait.since = wait.since.or_else(|| reads.has_waited.then(clock::unix_time));
     }
 }
 

@@ -24,6 +24,7 @@ use rondache_protocol::{
     },
     resp::request::{RequestLimits, RequestParser},
     slot::slot_of,
+    time::UnixTime,
 };
 use rondache_request::encode::FRAME_LEN_MAX;
 use rondache_system::clock;
@@ -58,7 +59,7 @@ fn record_executed_write(node: &Node, id: WriteId, reply: Option<&[u8]>) {
     let write = WriteWithReply { id, reply };
     node.store.with_slot_control(test_key_slot(), |control| {
         let epoch = control.position().epoch;
-        control.remember_write(epoch, node.settings.load().cluster.write_id_retention(clock::boot_ms()), &write);
+        control.remember_write(epoch, node.settings.load().cluster.write_id_retention(clock::boot_time()), &write);
     });
 }
 
@@ -82,8 +83,8 @@ impl Owner {
 
     fn new() -> Self {
         let node = node(Settings::default());
-        node.store.with_slot_control(test_key_slot(), |control| control.become_owner(1, true, &[], clock::unix_ms()));
-        let serving = LinkServer::new(&node, node.clients.create_unregistered(addr(), addr(), 0));
+        node.store.with_slot_control(test_key_slot(), |control| control.become_owner(1, true, &[], clock::unix_time()));
+        let serving = LinkServer::new(&node, node.clients.create_unregistered(addr(), addr(), UnixTime::ZERO));
         Self { node, serving }
     }
 
@@ -161,13 +162,16 @@ struct TestEntryNode {
 impl TestEntryNode {
     fn new(settings: Settings) -> Self {
         // Stop this thread's clocks, so that time passes only when a test changes `now`.
-        clock::simulated::set(Some(clock::simulated::Times { unix_ms: clock::unix_ms(), boot_ms: clock::boot_ms() }));
+        clock::simulated::set(Some(clock::simulated::Times {
+            unix_time: clock::unix_time(),
+            boot_time: clock::boot_time(),
+        }));
         let node = node(settings);
         let addrs = Addrs { client: addr(), redirect: addr(), replica: addr(), bus: addr(), admin: addr(), tls: None };
         let identity = Identity { id: NodeId(7), generation: 1 };
         assert_eq!(node.cluster.routing.put_peer(Peer { identity, addrs, hostname: None, is_dead: false }), Some(PEER));
         node.cluster.routing.set_clustered(true);
-        let session = Session::logged_in(node.clients.register(addr(), addr(), -1, 0));
+        let session = Session::logged_in(node.clients.register(addr(), addr(), -1, UnixTime::ZERO));
         let worker = Worker::without_sockets(&node);
         Self { node, session, worker, now: clock::instant() }
     }
@@ -254,13 +258,13 @@ impl TestEntryNode {
     /// Runs a command of another client of this node.
     fn run_as_other_client(&self, line: &str) -> String {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-        let mut session = Session::logged_in(self.node.clients.register(addr(), addr(), -1, 0));
+        let mut session = Session::logged_in(self.node.clients.register(addr(), addr(), -1, UnixTime::ZERO));
         show_reply(&run_on(
             &self.node,
             &mut session,
             &mut ThreadResources::new(1),
             &words,
-            rondache_store::keyspace::CommandContext::background_at(rondache_commands::executor::harness::NOW_MS),
+            rondache_store::keyspace::CommandContext::background_at(rondache_commands::executor::harness::NOW),
         ))
     }
 }

@@ -31,12 +31,15 @@ use rondache_peers::{
     bus::stream::{BusStream, DetachedStream},
     routing::PeerIndex,
 };
-use rondache_protocol::bus::{
-    forward::{
-        self, ChannelKind, ForwardFrame, Invalidation, Preface, Publish, ReplyEncoder, RequestGroup, RequestOptions,
-        Status, kind,
+use rondache_protocol::{
+    bus::{
+        forward::{
+            self, ChannelKind, ForwardFrame, Invalidation, Preface, Publish, ReplyEncoder, RequestGroup,
+            RequestOptions, Status, kind,
+        },
+        frame::{self, Frame},
     },
-    frame::{self, Frame},
+    time::{BootTime, UnixTime},
 };
 use rondache_request::encode::FRAME_LEN_MAX;
 use rondache_store::waiters::Ticket;
@@ -92,8 +95,8 @@ pub struct LinkServer {
     waiting: HashMap<u64, (DropGuard, Ticket)>,
     /// The queue for invalidations and delayed replies.
     pub late: Arc<DeferredFrameQueue>,
-    /// When the last frame with requests was handled, by the boot clock. 0: there was none.
-    last_frame_ms: u64,
+    /// When the last frame with requests was handled. 0: there was none.
+    last_frame_at: BootTime,
     /// Whether requests are rejected until [`Self::note_drained`].
     may_have_backlog: bool,
 }
@@ -105,7 +108,7 @@ impl PeerConnection {
         let keepalive = TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE / 3).with_retries(3);
         SockRef::from(socket).set_tcp_keepalive(&keepalive)?;
 
-        let client = node.clients.create_unregistered(socket.peer_addr()?, socket.local_addr()?, clock::unix_ms());
+        let client = node.clients.create_unregistered(socket.peer_addr()?, socket.local_addr()?, clock::unix_time());
         Ok(Self {
             stream,
             inbox: FrameReassembler::new(node),
@@ -252,7 +255,7 @@ impl LinkServer {
             blocked: None,
             waiting: HashMap::new(),
             late: Arc::default(),
-            last_frame_ms: 0,
+            last_frame_at: BootTime::ZERO,
             may_have_backlog: false,
         }
     }
@@ -266,13 +269,13 @@ impl LinkServer {
     fn admit_frame(&mut self) -> bool {
         let guard = &self.node.cluster.guard;
         // If one of the requests stalls the node, the writes behind it are late.
-        self.session.input_since_ms = guard.away_until_ms();
+        self.session.input_since = guard.away_until();
 
-        let now_ms = clock::boot_ms();
-        let is_open = guard.may_run_requests(now_ms);
-        let previous_ms = std::mem::replace(&mut self.last_frame_ms, now_ms);
-        let was_silent = now_ms > previous_ms + USUAL_SILENCE_MS_MAX;
-        self.may_have_backlog |= was_silent && (!is_open || guard.was_disrupted_since(previous_ms));
+        let now = clock::boot_time();
+        let is_open = guard.may_run_requests(now);
+        let previous_at = std::mem::replace(&mut self.last_frame_at, now);
+        let was_silent = now > previous_at + USUAL_SILENCE_MS_MAX;
+        self.may_have_backlog |= was_silent && (!is_open || guard.was_disrupted_since(previous_at));
 
         is_open && !self.may_have_backlog
     }
@@ -430,7 +433,7 @@ impl LinkServer {
             held = self.watches.remove(&client);
             let own =
                 own.insert(Session::for_request(Clients::of_other_node(client, &self.session.client), request_options));
-            own.input_since_ms = self.session.input_since_ms;
+            own.input_since = self.session.input_since;
             own.remote.preface.clone_from(&self.session.remote.preface);
             own
         };
@@ -500,7 +503,7 @@ impl SocketlessLink {
     /// A link without any traffic yet.
     pub fn new(node: &Arc<Node>) -> Self {
         let nowhere = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        let client = node.clients.create_unregistered(nowhere, nowhere, 0);
+        let client = node.clients.create_unregistered(nowhere, nowhere, UnixTime::ZERO);
         Self { node: node.clone(), worker: Worker::without_sockets(node), serving: LinkServer::new(node, client) }
     }
 
@@ -534,7 +537,7 @@ mod tests {
     /// Sends one request to a node as another node would. Returns the status and the length of the reply.
     fn send_forwarded_request(node: &Arc<Node>, request_options: RequestOptions, request: &[u8]) -> (Status, usize) {
         let addr = std::net::SocketAddr::from(([127, 0, 0, 1], 1));
-        let mut serving = LinkServer::new(node, node.clients.create_unregistered(addr, addr, 0));
+        let mut serving = LinkServer::new(node, node.clients.create_unregistered(addr, addr, UnixTime::ZERO));
         let mut payload = Vec::new();
         let mut out = Vec::new();
         let mut encoder = ForwardEncoder::begin(&mut payload, 1, 2);

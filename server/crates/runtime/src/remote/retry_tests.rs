@@ -11,6 +11,7 @@ use rondache_protocol::{
         frame::{self, Frame},
     },
     slot::slot_of,
+    time::{BootTime, UnixTime},
 };
 use rondache_request::encode::{FRAME_LEN_MAX, write_request};
 use rondache_system::{clock, clock::simulated::Times};
@@ -29,28 +30,28 @@ struct Owner {
 
 impl Owner {
     fn new(request_deadline_ms: u64) -> Self {
-        let times = Times { unix_ms: 100 * HOUR_MS, boot_ms: 10 * HOUR_MS };
+        let times = Times { unix_time: UnixTime::from_ms(100 * HOUR_MS), boot_time: BootTime::from_ms(10 * HOUR_MS) };
         clock::simulated::set(Some(times));
         let mut settings = Settings::default();
         settings.cluster.request_deadline_ms = request_deadline_ms;
         let node = Node::new(settings);
         node.store.set_records_effects(true);
-        node.store.with_slot_control(slot_of(b"k"), |control| control.become_owner(1, true, &[], times.unix_ms));
+        node.store.with_slot_control(slot_of(b"k"), |control| control.become_owner(1, true, &[], times.unix_time));
         let addr = std::net::SocketAddr::from(([127, 0, 0, 1], 1));
-        let serving = LinkServer::new(&node, node.clients.create_unregistered(addr, addr, 0));
+        let serving = LinkServer::new(&node, node.clients.create_unregistered(addr, addr, UnixTime::ZERO));
         Self { node, serving, times }
     }
 
     /// Advances both clocks.
     fn advance_clocks(&mut self, ms: u64) {
-        self.times.unix_ms += ms;
-        self.times.boot_ms += ms;
+        self.times.unix_time += ms;
+        self.times.boot_time += ms;
         clock::simulated::set(Some(self.times));
     }
 
     /// Sets the wall clock forward, as an administrator might.
     fn step_wall_clock(&mut self, ms: u64) {
-        self.times.unix_ms += ms;
+        self.times.unix_time += ms;
         clock::simulated::set(Some(self.times));
     }
 

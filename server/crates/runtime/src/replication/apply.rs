@@ -31,6 +31,7 @@ use rondache_protocol::{
     },
     command::{self, Flags},
     slot::Database,
+    time::UnixTime,
 };
 use rondache_request::{
     args::Args,
@@ -57,7 +58,7 @@ const RECORD_LEN_MAX: usize = 1 << 30;
 
 /// The command context for applying effects. Its time is 0, at which no key has expired.
 const REPLICA_COMMAND_CONTEXT: CommandContext =
-    CommandContext { touch: true, role: ExpiryRole::Replica, ..CommandContext::background_at(0) };
+    CommandContext { touch: true, role: ExpiryRole::Replica, ..CommandContext::background_at(UnixTime::ZERO) };
 
 /// The replies of effects are discarded. A buffer that has grown beyond this size is freed.
 const REPLY_BUFFER_RETAINED_MAX: usize = 64 * 1024;
@@ -154,7 +155,7 @@ impl Applier {
 
         let clients = &replication.node.clients;
         let nowhere = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
-        let client = clients.register(nowhere, nowhere, -1, 0);
+        let client = clients.register(nowhere, nowhere, -1, UnixTime::ZERO);
         // Unregister this internal client at once, so that CLIENT LIST and CLIENT KILL do not find it.
         clients.remove(client.id);
 
@@ -219,7 +220,7 @@ impl Applier {
         node.memory.note_written(records.len() as u64);
 
         let settings = node.settings.load();
-        let retention = settings.cluster.write_id_retention(clock::boot_ms());
+        let retention = settings.cluster.write_id_retention(clock::boot_time());
         let options =
             Options { access_policy: settings.access_policy(), retention, random: position, ..Options::default() };
         let mut ks = Keyspace::with_options(&node.store, &NoObserver, REPLICA_COMMAND_CONTEXT, options);
@@ -474,7 +475,7 @@ impl FrameApplier<'_, '_, '_> {
         // The change list distinguishes clients' writes from evictions by the client id. So pass 0 for an eviction, and
         // a dummy id of 1 for any other effect.
         ks.begin_command(CommandContext {
-            now_ms: head.now_ms,
+            now: head.now,
             client_id: u64::from(!is_eviction),
             ..REPLICA_COMMAND_CONTEXT
         });
@@ -514,7 +515,7 @@ impl FrameApplier<'_, '_, '_> {
         ks.shard_mut(key.shard()).accept_entry(entry.slot, entry.epoch)?;
         ks.begin_command(CommandContext { db: usize::from(entry.db), ..REPLICA_COMMAND_CONTEXT });
 
-        let ttl = entry.deadline_ms.map_or(Ttl::Clear, Ttl::At);
+        let ttl = entry.deadline.map_or(Ttl::Clear, Ttl::At);
         let shard = key.shard();
         let db = usize::from(entry.db);
         let len = |ks: &mut Keyspace<'_>| ks.shard_mut(shard).db(db).map_or(0, |db| db.table.len());

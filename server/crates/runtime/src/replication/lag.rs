@@ -10,7 +10,10 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use rondache_protocol::bus::identity::Identity;
+use rondache_protocol::{
+    bus::identity::Identity,
+    time::{BootTime, UnixTime},
+};
 use rondache_store::replicate::outgoing::Outgoing;
 
 /// A peer that is behind by more than this does not keep up. It is TCP's shortest retransmission timeout, so an owner
@@ -40,12 +43,12 @@ pub(super) struct LagSample {
 
 impl LagSample {
     /// Also updates [`Outgoing::is_lagging`].
-    pub(super) fn of(streams: &[Arc<Outgoing>], now_unix_ms: u64) -> Self {
+    pub(super) fn of(streams: &[Arc<Outgoing>], now: UnixTime) -> Self {
         let mut sample = Self::default();
         for stream in streams {
-            let is_lagging = stream.check_lag(now_unix_ms);
+            let is_lagging = stream.check_lag(now);
             sample.acked += stream.acked_position();
-            sample.lag_ms = sample.lag_ms.max(stream.lag(now_unix_ms).ms);
+            sample.lag_ms = sample.lag_ms.max(stream.lag(now).ms);
             sample.is_lagging |= is_lagging;
             sample.holds_up_clients |= is_lagging && stream.holds_up_clients();
         }
@@ -53,59 +56,64 @@ impl LagSample {
     }
 }
 
-/// The recent lag of each peer. All times are by the boot clock.
+/// The recent lag of each peer.
 #[derive(Debug, Default)]
 pub(super) struct LagMonitor {
     /// Bound: the peers that have streams, or have lately had some.
     peers: BTreeMap<Identity, PeerLag>,
-    updated_ms: u64,
+    updated_at: BootTime,
 }
 
 #[derive(Debug, Default)]
 struct PeerLag {
     sample: LagSample,
-    sampled_ms: u64,
+    sampled_at: BootTime,
     /// When the peer last acknowledged something.
-    acked_ms: u64,
+    acked_at: BootTime,
     /// When the peer was last not prompt.
-    behind_ms: u64,
+    behind_at: BootTime,
     /// Since when the peer's lag counts against it.
-    blamed_since_ms: Option<u64>,
-    probation_until_ms: u64,
+    blamed_since: Option<BootTime>,
+    probation_until: BootTime,
 }
 
 impl LagMonitor {
     /// Takes a sample of each live peer, several times a second. Returns the peers that lose their replicas now.
-    pub(super) fn update(&mut self, samples: &[(Identity, LagSample)], runs_well: bool, now_ms: u64) -> Vec<Identity> {
-        self.updated_ms = now_ms;
+    pub(super) fn update(
+        &mut self,
+        samples: &[(Identity, LagSample)],
+        runs_well: bool,
+        now: BootTime,
+    ) -> Vec<Identity> {
+        self.updated_at = now;
         for (identity, sample) in samples {
-            let peer = self.peers.entry(*identity).or_insert_with(|| PeerLag::without_streams(now_ms, now_ms));
-            peer.record(*sample, now_ms);
+            let peer = self.peers.entry(*identity).or_insert_with(|| PeerLag::without_streams(now, now));
+            peer.record(*sample, now);
         }
 
-        self.peers.retain(|_, peer| now_ms < peer.sampled_ms + DEAD_PEER_RETENTION_MS);
-        for dead in self.peers.values_mut().filter(|peer| peer.sampled_ms < now_ms) {
-            *dead = PeerLag::without_streams(dead.sampled_ms, now_ms);
+        self.peers.retain(|_, peer| now < peer.sampled_at + DEAD_PEER_RETENTION_MS);
+        for dead in self.peers.values_mut().filter(|peer| peer.sampled_at < now) {
+            *dead = PeerLag::without_streams(dead.sampled_at, now);
         }
 
-        let keeping_up = self.peers.values().filter(|peer| now_ms >= peer.behind_ms + OBSERVATION_MS).count();
+        let keeping_up = self.peers.values().filter(|peer| now >= peer.behind_at + OBSERVATION_MS).count();
         let other_peers = self.peers.len().saturating_sub(1);
         let may_blame = runs_well && 2 * keeping_up >= other_peers;
 
         let dropped =
-            self.peers.iter_mut().filter_map(|(identity, peer)| peer.judge(may_blame, now_ms).then_some(*identity));
+            self.peers.iter_mut().filter_map(|(identity, peer)| peer.judge(may_blame, now).then_some(*identity));
         dropped.collect()
     }
 
     /// If writes are held up: the peers that lose their replicas within a second.
     pub(super) fn holding_up_writes(&self) -> Vec<Identity> {
         let are_held_up = self.peers.values().any(|peer| peer.sample.holds_up_clients);
-        self.select(|peer| are_held_up && peer.blamed_ms(self.updated_ms) >= ANNOUNCE_AFTER_MS)
+        self.select(|peer| are_held_up && peer.blamed_ms(self.updated_at) >= ANNOUNCE_AFTER_MS)
     }
 
     /// The peers that have lost their replicas, and get no new ones yet.
     pub(super) fn on_probation(&self) -> Vec<Identity> {
-        self.select(|peer| self.updated_ms < peer.probation_until_ms)
+        self.select(|peer| self.updated_at < peer.probation_until)
     }
 
     fn select(&self, is_selected: impl Fn(&PeerLag) -> bool) -> Vec<Identity> {
@@ -115,38 +123,38 @@ impl LagMonitor {
 
 impl PeerLag {
     /// A new or dead peer. It is not blamed, and has yet to show that it keeps up.
-    fn without_streams(sampled_ms: u64, now_ms: u64) -> Self {
-        Self { sampled_ms, acked_ms: now_ms, behind_ms: now_ms, ..Self::default() }
+    fn without_streams(sampled_at: BootTime, now: BootTime) -> Self {
+        Self { sampled_at, acked_at: now, behind_at: now, ..Self::default() }
     }
 
-    fn record(&mut self, sample: LagSample, now_ms: u64) {
+    fn record(&mut self, sample: LagSample, now: BootTime) {
         if sample.acked != self.sample.acked {
-            self.acked_ms = now_ms;
+            self.acked_at = now;
         }
         if sample.lag_ms > PROMPT_LAG_MS_MAX {
-            self.behind_ms = now_ms;
+            self.behind_at = now;
         }
 
         self.sample = sample;
-        self.sampled_ms = now_ms;
+        self.sampled_at = now;
     }
 
     /// Returns whether the peer loses its replicas now.
-    fn judge(&mut self, may_blame: bool, now_ms: u64) -> bool {
+    fn judge(&mut self, may_blame: bool, now: BootTime) -> bool {
         let is_blamed = may_blame && self.sample.is_lagging;
-        self.blamed_since_ms = is_blamed.then(|| self.blamed_since_ms.unwrap_or(now_ms));
+        self.blamed_since = is_blamed.then(|| self.blamed_since.unwrap_or(now));
 
-        let is_silent = now_ms >= self.acked_ms + OBSERVATION_MS;
-        let is_dropped = self.blamed_ms(now_ms) >= DROP_AFTER_MS && (is_silent || self.sample.holds_up_clients);
-        let fails_probation = self.sample.is_lagging && now_ms < self.probation_until_ms;
+        let is_silent = now >= self.acked_at + OBSERVATION_MS;
+        let is_dropped = self.blamed_ms(now) >= DROP_AFTER_MS && (is_silent || self.sample.holds_up_clients);
+        let fails_probation = self.sample.is_lagging && now < self.probation_until;
         if is_dropped || fails_probation {
-            self.probation_until_ms = now_ms + PROBATION_MS;
+            self.probation_until = now + PROBATION_MS;
         }
         is_dropped
     }
 
-    fn blamed_ms(&self, now_ms: u64) -> u64 {
-        self.blamed_since_ms.map_or(0, |since_ms| now_ms - since_ms)
+    fn blamed_ms(&self, now: BootTime) -> u64 {
+        self.blamed_since.map_or(0, |since| now - since)
     }
 }
 
@@ -171,7 +179,7 @@ mod tests {
         let samples = Vec::from_iter((0..).map(peer).zip(lags_ms.iter().map(sample)));
 
         for _ in 0..duration_ms / 100 {
-            monitor.update(&samples, runs_well, monitor.updated_ms + 100);
+            monitor.update(&samples, runs_well, monitor.updated_at + 100);
         }
     }
 

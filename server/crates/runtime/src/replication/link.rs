@@ -9,10 +9,13 @@
 
 use std::{cell::Cell, future::poll_fn, io, sync::Arc, time::Duration};
 
-use rondache_protocol::bus::{
-    frame::{self, FrameError},
-    identity::Identity,
-    replicate::{Ack, FRAME_HEAD_LEN, PART_LEN_MAX, ReplicateError, put_ack},
+use rondache_protocol::{
+    bus::{
+        frame::{self, FrameError},
+        identity::Identity,
+        replicate::{Ack, FRAME_HEAD_LEN, PART_LEN_MAX, ReplicateError, put_ack},
+    },
+    time::UnixTime,
 };
 use rondache_store::replicate::outgoing::{Frame, Outgoing};
 use tokio::{
@@ -155,7 +158,7 @@ pub(crate) async fn send(
         loop {
             match timeout(ACK_SILENCE_MAX, acks.read(&mut reader)).await {
                 Ok(read) => read?,
-                Err(_) if outgoing.lag(0).records > 0 => return Err(LinkError::Silent),
+                Err(_) if outgoing.lag(UnixTime::ZERO).records > 0 => return Err(LinkError::Silent),
                 Err(_) => continue,
             }
 

@@ -35,9 +35,12 @@ use rondache_cluster::storage::Event;
 use rondache_node::Node;
 use rondache_peers::status::ReplicationCount;
 use rondache_peers::{problems, status::ReplicationStats};
-use rondache_protocol::bus::{
-    identity::Identity,
-    replicate::{Ack, Acks, Refusal, ReplicateError, SlotPosition},
+use rondache_protocol::{
+    bus::{
+        identity::Identity,
+        replicate::{Ack, Acks, Refusal, ReplicateError, SlotPosition},
+    },
+    time::UnixTime,
 };
 use rondache_store::{
     SHARDS,
@@ -159,8 +162,8 @@ impl Replication {
     }
 
     /// The records and bytes in all streams that are not acknowledged, and the longest delay of any stream.
-    pub(crate) fn lag(&self, now_ms: u64) -> StreamLag {
-        let lags = self.streams().into_iter().map(|stream| stream.lag(now_ms));
+    pub(crate) fn lag(&self, now: UnixTime) -> StreamLag {
+        let lags = self.streams().into_iter().map(|stream| stream.lag(now));
         lags.fold(StreamLag::default(), |worst, lag| StreamLag {
             records: worst.records + lag.records,
             bytes: worst.bytes + lag.bytes,
@@ -244,8 +247,8 @@ impl Replication {
     }
 
     /// Sends heartbeats on idle streams. Call it about once a second.
-    pub(crate) fn send_heartbeats(&self, now_ms: u64) {
-        self.streams().iter().for_each(|stream| stream.send_heartbeat_if_idle(now_ms));
+    pub(crate) fn send_heartbeats(&self, now: UnixTime) {
+        self.streams().iter().for_each(|stream| stream.send_heartbeat_if_idle(now));
     }
 
     /// Finds the replicas that were lost because their peer died or their stream overflowed, and reports them as lost.
@@ -352,7 +355,7 @@ impl Replication {
     fn on_refused(&self, outgoing: &Outgoing, slot: u16, position: u64, (at, reason): (SlotPosition, Refusal)) {
         outgoing.note_refused(slot, position);
         let lost = self.node.store.with_slot_control(slot, |control| {
-            control.remove_refusing_replica(outgoing.to, position, clock::unix_ms())
+            control.remove_refusing_replica(outgoing.to, position, clock::unix_time())
         });
         if let Some((epoch, to)) = lost {
             tracing::debug!(slot, epoch, ?to, ?reason, ?at, "a replica refused what it was sent");
@@ -361,9 +364,9 @@ impl Replication {
     }
 
     /// Sends digests of these slots to their replicas, which compare them with their own data.
-    pub(crate) fn send_slot_digests(&self, slots: impl IntoIterator<Item = u16>, now_ms: u64) {
+    pub(crate) fn send_slot_digests(&self, slots: impl IntoIterator<Item = u16>, now: UnixTime) {
         for slot in slots {
-            self.node.store.with_slot_control(slot, |control| control.send_digest_to_replicas(now_ms));
+            self.node.store.with_slot_control(slot, |control| control.send_digest_to_replicas(now));
         }
     }
 }
@@ -371,9 +374,10 @@ impl Replication {
 impl Replication {
     /// Checks how far each peer is behind, and which of them lose their replicas.
     fn check_lag(&self) {
-        let unix_ms = clock::unix_ms();
-        let samples =
-            Vec::from_iter(self.outgoing.read().iter().map(|(peer, streams)| (*peer, LagSample::of(streams, unix_ms))));
+        let unix_time = clock::unix_time();
+        let samples = Vec::from_iter(
+            self.outgoing.read().iter().map(|(peer, streams)| (*peer, LagSample::of(streams, unix_time))),
+        );
 
         let has_lagging_replica = samples.iter().any(|(_, sample)| sample.is_lagging);
         self.node.cluster.awaited.set_has_lagging_replica(has_lagging_replica);
@@ -382,9 +386,9 @@ impl Replication {
             self.node.stay_awake();
         }
 
-        let now_ms = clock::boot_ms();
-        let runs_well = self.node.runs_well(now_ms);
-        let dropped = self.lags.lock().update(&samples, runs_well, now_ms);
+        let now = clock::boot_time();
+        let runs_well = self.node.runs_well(now);
+        let dropped = self.lags.lock().update(&samples, runs_well, now);
         dropped.iter().for_each(|peer| self.report_dropped_replicas(peer));
     }
 

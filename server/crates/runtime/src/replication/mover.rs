@@ -9,7 +9,11 @@ use std::{
 };
 
 use rondache_peers::status::ReplicationCount;
-use rondache_protocol::{bus::identity::Identity, slot::SLOTS};
+use rondache_protocol::{
+    bus::identity::Identity,
+    slot::SLOTS,
+    time::{BootTime, UnixTime},
+};
 use rondache_store::{
     SHARDS,
     replicate::{filling::FillStep, outgoing::Outgoing},
@@ -84,7 +88,7 @@ pub struct Mover {
     windows: Vec<(Arc<Outgoing>, CongestionWindow)>,
     /// How many times `maintain` has done its periodic checks so far.
     check_count: u64,
-    next_check_ms: u64,
+    next_check_at: BootTime,
     /// The next slot to be compared with its replicas.
     next_compared_slot: u16,
     /// The number of periodic checks to skip before slots are next compared with their replicas.
@@ -93,15 +97,15 @@ pub struct Mover {
 
 impl Mover {
     /// An idle mover.
-    pub const fn new(replication: Arc<Replication>, now_ms: u64) -> Self {
+    pub const fn new(replication: Arc<Replication>, now: UnixTime) -> Self {
         Self {
             replication,
-            pace: TokenBucket::new(now_ms),
+            pace: TokenBucket::new(now),
             current: None,
             turn_bytes: 0,
             windows: Vec::new(),
             check_count: 0,
-            next_check_ms: 0,
+            next_check_at: BootTime::ZERO,
             next_compared_slot: 0,
             checks_to_skip: 0,
         }
@@ -111,12 +115,12 @@ impl Mover {
     fn send_for_time_slice(&mut self, began: Instant) -> Step {
         let bytes_per_s = self.replication.node.settings.load().cluster.rebalance_bytes_per_s;
         loop {
-            let now_ms = clock::unix_ms();
+            let now = clock::unix_time();
             let is_full = self
                 .windows
                 .iter_mut()
-                .any(|(stream, window)| window.update_and_check_full(stream.acked_position(), now_ms));
-            let step = if is_full { Step::Wait(1) } else { self.step(bytes_per_s, now_ms) };
+                .any(|(stream, window)| window.update_and_check_full(stream.acked_position(), now));
+            let step = if is_full { Step::Wait(1) } else { self.step(bytes_per_s, now) };
             if step != Step::Sent || began.elapsed() >= WORK_TIME_SLICE {
                 return step;
             }
@@ -124,13 +128,13 @@ impl Mover {
     }
 
     /// Does the periodic work, if it is due: removes lost and abandoned replicas, deletes the keys of discarded slots,
-    /// and sends digests to replicas. `slots` is the number of slots. `boot_ms` is a clock that never goes back.
-    pub fn maintain(&mut self, slots: u16, boot_ms: u64, now_ms: u64) {
-        if boot_ms < self.next_check_ms {
+    /// and sends digests to replicas. `slots` is the number of slots.
+    pub fn maintain(&mut self, slots: u16, boot_time: BootTime, now: UnixTime) {
+        if boot_time < self.next_check_at {
             return;
         }
 
-        self.next_check_ms = boot_ms + CHECK_INTERVAL_MS;
+        self.next_check_at = boot_time + CHECK_INTERVAL_MS;
         self.check_count += 1;
         self.replication.check_for_lost_replicas(slots);
         if self.check_count.is_multiple_of(CHECKS_PER_REPLICA_CLEANUP) || self.replication.node.activity.is_idle() {
@@ -157,19 +161,19 @@ impl Mover {
         drop(shard);
         self.checks_to_skip = (keys / KEYS_PER_SKIPPED_DIGEST_CHECK).min(SKIPPED_DIGEST_CHECKS_MAX);
 
-        self.replication.send_slot_digests((first..slots).take(usize::from(SLOT_DIGESTS_PER_CHECK)), now_ms);
+        self.replication.send_slot_digests((first..slots).take(usize::from(SLOT_DIGESTS_PER_CHECK)), now);
         self.next_compared_slot =
             if first + SLOT_DIGESTS_PER_CHECK < slots { first + SLOT_DIGESTS_PER_CHECK } else { 0 };
     }
 
     /// Sends the next chunk of a slot copy, unless the bandwidth limit is reached or the replica is behind.
-    pub fn step(&mut self, bytes_per_s: u64, now_ms: u64) -> Step {
-        let Some((slot, to)) = self.current.take().or_else(|| self.start_next_slot_copy(now_ms)) else {
+    pub fn step(&mut self, bytes_per_s: u64, now: UnixTime) -> Step {
+        let Some((slot, to)) = self.current.take().or_else(|| self.start_next_slot_copy(now)) else {
             self.windows.clear();
             return if self.peers_out_of_memory().is_empty() { Step::Idle } else { Step::Wait(FULL_PEER_SLEEP_MS) };
         };
 
-        let wait_ms = self.pace.wait_ms(bytes_per_s, now_ms);
+        let wait_ms = self.pace.wait_ms(bytes_per_s, now);
         if wait_ms > 0 {
             self.current = Some((slot, to));
             return Step::Wait(wait_ms);
@@ -177,7 +181,7 @@ impl Mover {
 
         let backlog_max = if self.replication.node.memory.backlog().is_half_full() { 0 } else { BACKLOG_BYTES_MAX };
         let outgoing = self.replication.get_or_open_stream(to, slot);
-        if outgoing.lag(now_ms).bytes > backlog_max || outgoing.is_replica_compressing.load(Relaxed) {
+        if outgoing.lag(now).bytes > backlog_max || outgoing.is_replica_compressing.load(Relaxed) {
             // The target node is behind. Put this copy at the end of the queue, so that copies to other nodes can
             // proceed.
             let mut fills = self.replication.fills.lock();
@@ -190,7 +194,7 @@ impl Mover {
             .replication
             .node
             .store
-            .with_slot_control(slot, |control| control.send_fill_chunk(to, now_ms, clock::boot_ms()));
+            .with_slot_control(slot, |control| control.send_fill_chunk(to, now, clock::boot_time()));
         let bytes = match step {
             FillStep::More(bytes) => {
                 self.turn_bytes += bytes;
@@ -214,16 +218,16 @@ impl Mover {
             self.windows.push((outgoing.clone(), CongestionWindow::default()));
             self.windows.len() - 1
         });
-        self.windows[at].1.note_sent(outgoing.last_position(), bytes, now_ms);
+        self.windows[at].1.note_sent(outgoing.last_position(), bytes, now);
         self.replication.stats.add(ReplicationCount::CopiedBytes, bytes as u64);
         Step::Sent
     }
 
     /// Takes the next slot and its target node from the queue, and starts the copy if it is new.
-    fn start_next_slot_copy(&self, now_ms: u64) -> Option<(u16, Identity)> {
+    fn start_next_slot_copy(&self, now: UnixTime) -> Option<(u16, Identity)> {
         let (slot, to) = self.pop_slot_copy()?;
-        if self.start_if_ordered(slot, to, now_ms) {
-            self.start_copies_of_same_shard(slot, to, now_ms);
+        if self.start_if_ordered(slot, to, now) {
+            self.start_copies_of_same_shard(slot, to, now);
         }
         Some((slot, to))
     }
@@ -233,13 +237,13 @@ impl Mover {
     ///
     /// The queue may also name a copy that has since been cancelled or completed. To start that one again would empty a
     /// replica which the coordinator takes to be in sync.
-    fn start_if_ordered(&self, slot: u16, to: Identity, now_ms: u64) -> bool {
+    fn start_if_ordered(&self, slot: u16, to: Identity, now: UnixTime) -> bool {
         let Replication { node, ordered_fills, stats, .. } = &*self.replication;
         let outgoing = self.replication.get_or_open_stream(to, slot);
 
         let began = node.store.with_slot_control(slot, |control| {
             let is_ordered = ordered_fills.lock().remove(&(slot, to));
-            if is_ordered { control.begin_fill(&outgoing, now_ms) } else { Some(false) }
+            if is_ordered { control.begin_fill(&outgoing, now) } else { Some(false) }
         });
 
         match began {
@@ -251,7 +255,7 @@ impl Mover {
 
     /// Also starts the queued copies of this shard's other slots to the same node, so that their keys are sent
     /// together. A slot whose writes wait for a replica is copied alone, to finish sooner.
-    fn start_copies_of_same_shard(&self, slot: u16, to: Identity, now_ms: u64) {
+    fn start_copies_of_same_shard(&self, slot: u16, to: Identity, now: UnixTime) {
         let Replication { node, fills, .. } = &*self.replication;
         if node.cluster.awaited.contains(slot) {
             return;
@@ -260,7 +264,7 @@ impl Mover {
         let is_sibling = |(other, of): &(u16, Identity)| usize::from(other ^ slot) % SHARDS == 0 && *of == to;
         let siblings: Vec<_> = fills.lock().iter().copied().filter(is_sibling).collect();
         for (other, _) in siblings {
-            self.start_if_ordered(other, to, now_ms);
+            self.start_if_ordered(other, to, now);
         }
     }
 
@@ -293,9 +297,9 @@ impl Mover {
     pub(crate) fn spawn(replication: Arc<Replication>) -> std::io::Result<thread::JoinHandle<()>> {
         let memory = replication.node.memory.clone();
         memory.spawn_metered_thread("mover", move || {
-            let mut mover = Self::new(replication.clone(), clock::unix_ms());
+            let mut mover = Self::new(replication.clone(), clock::unix_time());
             while !replication.node.shutdown.is_cancelled() {
-                mover.maintain(SLOTS, clock::boot_ms(), clock::unix_ms());
+                mover.maintain(SLOTS, clock::boot_time(), clock::unix_time());
 
                 let began = Instant::now();
                 let step = mover.send_for_time_slice(began);
@@ -366,30 +370,30 @@ impl Replication {
 #[derive(Debug)]
 pub(crate) struct TokenBucket {
     tokens: i64,
-    filled_ms: u64,
+    filled_at: UnixTime,
 }
 
 /// The bucket's capacity, in ms of traffic at the configured rate.
 const BURST_MS: u64 = 100;
 
 impl TokenBucket {
-    /// An empty bucket that fills from `now_ms` on.
-    pub(crate) const fn new(now_ms: u64) -> Self {
-        Self { tokens: 0, filled_ms: now_ms }
+    /// An empty bucket that fills from `now` on.
+    pub(crate) const fn new(now: UnixTime) -> Self {
+        Self { tokens: 0, filled_at: now }
     }
 
     /// How many ms to wait before the next bytes may be sent. 0: they may be sent now. A rate of 0 means no limit.
-    pub(crate) fn wait_ms(&mut self, bytes_per_s: u64, now_ms: u64) -> u64 {
+    pub(crate) fn wait_ms(&mut self, bytes_per_s: u64, now: UnixTime) -> u64 {
         if bytes_per_s == 0 {
-            *self = Self::new(now_ms);
+            *self = Self::new(now);
             return 0;
         }
 
         let rate = i64::try_from(bytes_per_s).unwrap_or(i64::MAX);
-        let elapsed_ms = i64::try_from(now_ms.saturating_sub(self.filled_ms)).unwrap_or(i64::MAX);
+        let elapsed_ms = i64::try_from(now.ms_since(self.filled_at)).unwrap_or(i64::MAX);
         let burst = (rate / 1000).saturating_mul(BURST_MS as i64).max(1);
         self.tokens = self.tokens.saturating_add(rate.saturating_mul(elapsed_ms) / 1000).min(burst);
-        self.filled_ms = now_ms;
+        self.filled_at = now;
 
         if self.tokens > 0 {
             return 0;
@@ -417,17 +421,17 @@ mod tests {
 
     #[test]
     fn no_more_is_sent_than_the_rate_allows() {
-        let mut pace = TokenBucket::new(0);
-        let mut now_ms = 1;
+        let mut pace = TokenBucket::new(UnixTime::ZERO);
+        let mut now = UnixTime::from_ms(1);
         let mut sent = 0_usize;
 
-        while now_ms < 10_000 {
-            match pace.wait_ms(1_000_000, now_ms) {
+        while now < UnixTime::from_ms(10_000) {
+            match pace.wait_ms(1_000_000, now) {
                 0 => {
                     pace.spend(64_000);
                     sent += 64_000;
                 }
-                wait_ms => now_ms += wait_ms,
+                wait_ms => now += wait_ms,
             }
         }
 
@@ -436,9 +440,9 @@ mod tests {
 
     #[test]
     fn without_a_limit_there_is_no_wait() {
-        let mut pace = TokenBucket::new(0);
+        let mut pace = TokenBucket::new(UnixTime::ZERO);
         pace.spend(usize::MAX);
-        assert_eq!(pace.wait_ms(0, 1), 0);
-        assert_eq!(pace.wait_ms(1000, 2), 0, "a later limit begins without a debt");
+        assert_eq!(pace.wait_ms(0, UnixTime::from_ms(1)), 0);
+        assert_eq!(pace.wait_ms(1000, UnixTime::from_ms(2)), 0, "a later limit begins without a debt");
     }
 }

@@ -9,10 +9,13 @@ use std::{
 use rondache_cluster::storage::{Data, EpochStartData, Event, HeldData, Order, Storage};
 use rondache_node::state::activity::IDLE_ROUND_MS;
 use rondache_peers::{routing::Route, status::ReplicationCount};
-use rondache_protocol::bus::{
-    changes::{ALL_DATABASES, ChangeList, FULL_FLUSH_HASH},
-    codec,
-    identity::Identity,
+use rondache_protocol::{
+    bus::{
+        changes::{ALL_DATABASES, ChangeList, FULL_FLUSH_HASH},
+        codec,
+        identity::Identity,
+    },
+    time::{BootTime, UnixTime},
 };
 use rondache_store::replicate::{Role, control::SlotControl, filling::FillStep, outgoing::Outgoing};
 use rondache_system::clock;
@@ -39,20 +42,20 @@ const CHANGE_LIST_DEFAULT_BYTES_MAX: u64 = 64 * 1024 * 1024;
 pub struct NodeStorage {
     replication: Arc<Replication>,
     /// The clock (unix ms).
-    now_ms: fn() -> u64,
+    unix_clock: fn() -> UnixTime,
     /// Whether routes have changed since the waiting requests were last woken.
     has_new_routes: bool,
     /// Whether a slot's data has changed without a command since the last `publish_routes`. Client-side caches must
     /// then be invalidated.
     must_invalidate_clients: bool,
-    /// When [`NodeStorage::maintain_change_lists`] was last called, by the boot clock.
-    last_upkeep_ms: u64,
+    /// When [`NodeStorage::maintain_change_lists`] was last called.
+    last_upkeep_at: BootTime,
     /// The same moment as Unix time.
-    last_upkeep_unix_ms: u64,
-    /// Since when the cluster has been healthy, by the boot clock.
-    healthy_since_ms: u64,
+    last_upkeep_unix_time: UnixTime,
+    /// Since when the cluster has been healthy.
+    healthy_since: BootTime,
     /// Changes before this time are dropped from the change lists.
-    kept_from_ms: u64,
+    kept_from: BootTime,
     /// The coordinator's orders that were deferred because the slot's shard was locked, oldest first. Bound: a few per
     /// slot, because a node whose shard stays locked soon counts as dead ([`rondache_node::state::progress`]).
     deferred_orders: BTreeMap<u16, Vec<Order>>,
@@ -65,20 +68,20 @@ pub struct NodeStorage {
 impl NodeStorage {
     /// The storage of a node.
     pub fn new(replication: Arc<Replication>) -> Self {
-        Self::with_clock(replication, clock::unix_ms)
+        Self::with_clock(replication, clock::unix_time)
     }
 
-    /// The storage of a node, which reads the Unix time from `now_ms`.
-    pub(crate) fn with_clock(replication: Arc<Replication>, now_ms: fn() -> u64) -> Self {
+    /// The storage of a node, which reads the Unix time from `unix_clock`.
+    pub(crate) fn with_clock(replication: Arc<Replication>, unix_clock: fn() -> UnixTime) -> Self {
         Self {
             replication,
-            now_ms,
+            unix_clock,
             has_new_routes: false,
             must_invalidate_clients: false,
-            last_upkeep_ms: 0,
-            last_upkeep_unix_ms: 0,
-            healthy_since_ms: 0,
-            kept_from_ms: 0,
+            last_upkeep_at: BootTime::ZERO,
+            last_upkeep_unix_time: UnixTime::ZERO,
+            healthy_since: BootTime::ZERO,
+            kept_from: BootTime::ZERO,
             deferred_orders: BTreeMap::new(),
             pending_handoffs: BTreeSet::new(),
             doubtful_keys: 0,
@@ -114,7 +117,7 @@ impl NodeStorage {
     fn execute_or_defer(&mut self, slot: u16, orders: Vec<Order>) {
         let replication = self.replication.clone();
         let cluster = &replication.node.cluster;
-        let now_ms = (self.now_ms)();
+        let now = (self.unix_clock)();
 
         let route_of = |order: &Order| match order {
             Order::Follow { epoch, owner, .. } => self.route_to(*owner, *epoch),
@@ -140,14 +143,14 @@ impl NodeStorage {
                     Order::Own { epoch, start, .. } => {
                         must_invalidate_clients |=
                             *start != EpochStartData::Continued || control.role() == Role::Filling;
-                        control.become_owner(*epoch, *start != EpochStartData::Empty, &streams, now_ms);
+                        control.become_owner(*epoch, *start != EpochStartData::Empty, &streams, now);
                         if *start == EpochStartData::WholeDatabase {
                             control.drop_keys_outside_whole_database();
                         }
                     }
                     Order::Follow { epoch, is_replica, .. } => {
                         must_invalidate_clients |= control.is_sealed();
-                        cluster.routing.set(slot, route, control.follow_new_owner(*epoch, *is_replica, now_ms));
+                        cluster.routing.set(slot, route, control.follow_new_owner(*epoch, *is_replica, now));
                     }
                     Order::Discard => {
                         control.discard_data();
@@ -155,7 +158,7 @@ impl NodeStorage {
                     }
                     Order::Fill(to) => replication.order_slot_copy(slot, *to),
                     Order::Merge(theirs) => {
-                        let deleted = control.merge_peer_changes(theirs, now_ms, clock::boot_ms());
+                        let deleted = control.merge_peer_changes(theirs, now, clock::boot_time());
                         replication.stats.add(ReplicationCount::OutdatedKeys, deleted as u64);
                         must_invalidate_clients |= deleted > 0;
                         if theirs
@@ -168,8 +171,8 @@ impl NodeStorage {
                     }
                     Order::Admit { to, theirs, row } => {
                         let is_begun = codec::encode(row)
-                            .is_ok_and(|row| control.begin_partial_resync(&streams[0], theirs, &row, now_ms));
-                        match is_begun.then(|| control.send_fill_chunk(*to, now_ms, clock::boot_ms())) {
+                            .is_ok_and(|row| control.begin_partial_resync(&streams[0], theirs, &row, now));
+                        match is_begun.then(|| control.send_fill_chunk(*to, now, clock::boot_time())) {
                             Some(FillStep::More(_)) => replication.enqueue_slot_copy(slot, *to),
                             Some(FillStep::Done(_) | FillStep::Gone) => {}
                             None => replication.report_event(slot, Event::Lost { epoch: row.epoch, to: *to }),
@@ -178,9 +181,9 @@ impl NodeStorage {
                     Order::List(to) => control.mark_replica_listed(*to),
                     Order::Stop(to) => {
                         replication.cancel_queued_slot_copy(slot, to);
-                        control.stop_replica(*to, now_ms);
+                        control.stop_replica(*to, now);
                     }
-                    Order::Park => control.park(now_ms),
+                    Order::Park => control.park(now),
                     Order::Unpark => _ = control.unpark(),
                     Order::Yield => control.yield_to_rival(),
                 }
@@ -239,22 +242,22 @@ impl NodeStorage {
     /// so old changes may be dropped.
     pub(crate) fn maintain_change_lists(&mut self, is_stable: bool) {
         let node = &self.replication.node;
-        let now_ms = clock::boot_ms();
+        let now = clock::boot_time();
         let pause_ms = if node.activity.is_idle() { IDLE_ROUND_MS } else { 0 };
-        let unix_ms = (self.now_ms)();
+        let unix_time = (self.unix_clock)();
 
         // After a freeze `is_stable` may be outdated. After a step of the clock the replicas' lag may seem too small.
-        let was_frozen = now_ms > self.last_upkeep_ms + pause_ms + CHANGE_LIST_RETENTION_MS;
-        let was_clock_set_back = unix_ms < self.last_upkeep_unix_ms;
+        let was_frozen = now > self.last_upkeep_at + pause_ms + CHANGE_LIST_RETENTION_MS;
+        let was_clock_set_back = unix_time < self.last_upkeep_unix_time;
         if !is_stable || was_frozen || was_clock_set_back {
-            self.healthy_since_ms = now_ms;
+            self.healthy_since = now;
         }
-        self.last_upkeep_ms = now_ms;
-        self.last_upkeep_unix_ms = unix_ms;
+        self.last_upkeep_at = now;
+        self.last_upkeep_unix_time = unix_time;
 
-        if now_ms >= self.healthy_since_ms + STABLE_BEFORE_TRIM_MS {
-            let lag_ms = self.replication.lag(unix_ms).ms;
-            self.kept_from_ms = now_ms.saturating_sub(lag_ms + CHANGE_LIST_RETENTION_MS).max(self.kept_from_ms);
+        if now >= self.healthy_since + STABLE_BEFORE_TRIM_MS {
+            let lag_ms = self.replication.lag(unix_time).ms;
+            self.kept_from = now.saturating_sub(lag_ms + CHANGE_LIST_RETENTION_MS).max(self.kept_from);
         }
         let settings = node.settings.load();
         let bytes_max = match settings.maxmemory_bytes {
@@ -262,7 +265,7 @@ impl NodeStorage {
             limit => limit / CHANGE_LIST_MAXMEMORY_DIVISOR,
         };
         node.store.changes().configure(bytes_max as usize, settings.cluster.write_acks > 0);
-        node.store.changes().tick(now_ms, self.kept_from_ms);
+        node.store.changes().tick(now, self.kept_from);
     }
 
     fn route_to(&self, owner: Option<Identity>, epoch: u64) -> Route {
@@ -312,7 +315,7 @@ impl Storage for NodeStorage {
     }
 
     fn change_list(&self, slot: u16, len_max: usize) -> Option<ChangeList> {
-        self.try_read_slot_state(slot, |control| control.changes(len_max, clock::boot_ms()))
+        self.try_read_slot_state(slot, |control| control.changes(len_max, clock::boot_time()))
     }
 
     fn unreachable_members(&self) -> Vec<Identity> {

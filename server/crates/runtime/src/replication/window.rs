@@ -7,6 +7,8 @@
 
 use std::collections::VecDeque;
 
+use rondache_protocol::time::UnixTime;
+
 /// The window shrinks if a chunk's acknowledgement takes longer than 1.25 times the shortest round trip plus this.
 const TARGET_QUEUE_DELAY_MS: u64 = 10;
 const WINDOW_BYTES_MIN: usize = 256 * 1024;
@@ -18,7 +20,7 @@ const STALL_MS: u64 = 500;
 #[derive(Debug)]
 pub(super) struct CongestionWindow {
     /// For each chunk: its position in the stream, its bytes, and when it was sent (ms). Bound: the mover's backlog.
-    chunks: VecDeque<(u64, usize, u64)>,
+    chunks: VecDeque<(u64, usize, UnixTime)>,
     bytes: usize,
     bytes_max: usize,
     round_trip_ms: u64,
@@ -31,17 +33,17 @@ impl Default for CongestionWindow {
 }
 
 impl CongestionWindow {
-    pub(super) fn note_sent(&mut self, position: u64, bytes: usize, now_ms: u64) {
-        self.chunks.push_back((position, bytes, now_ms));
+    pub(super) fn note_sent(&mut self, position: u64, bytes: usize, now: UnixTime) {
+        self.chunks.push_back((position, bytes, now));
         self.bytes += bytes;
     }
 
     /// Removes the chunks up to the acknowledged position `acked`, and adapts the window's size to their delays.
     /// Returns whether the next chunk has to wait.
-    pub(super) fn update_and_check_full(&mut self, acked: u64, now_ms: u64) -> bool {
+    pub(super) fn update_and_check_full(&mut self, acked: u64, now: UnixTime) -> bool {
         let is_used = self.bytes >= self.bytes_max / 2;
-        while let Some((_, bytes, sent_ms)) = self.chunks.pop_front_if(|(position, ..)| *position <= acked) {
-            let took_ms = now_ms.saturating_sub(sent_ms);
+        while let Some((_, bytes, sent_at)) = self.chunks.pop_front_if(|(position, ..)| *position <= acked) {
+            let took_ms = now.ms_since(sent_at);
             self.round_trip_ms = self.round_trip_ms.min(took_ms);
             self.bytes -= bytes;
             if took_ms > self.round_trip_ms * 5 / 4 + TARGET_QUEUE_DELAY_MS {
@@ -50,7 +52,7 @@ impl CongestionWindow {
                 self.bytes_max += bytes;
             }
         }
-        self.bytes >= self.bytes_max && self.chunks.front().is_some_and(|(.., at_ms)| at_ms.abs_diff(now_ms) < STALL_MS)
+        self.bytes >= self.bytes_max && self.chunks.front().is_some_and(|(.., time)| time.abs_diff(now) < STALL_MS)
     }
 }
 
@@ -67,13 +69,14 @@ mod tests {
             let mut applied = vec![0];
             let mut queue_max = 0;
 
-            for now_ms in 0..10_000_usize {
-                while !window.update_and_check_full(applied[now_ms.saturating_sub(round_trip_ms)], now_ms as u64) {
+            for ms in 0..10_000_usize {
+                let now = UnixTime::from_ms(ms as u64);
+                while !window.update_and_check_full(applied[ms.saturating_sub(round_trip_ms)], now) {
                     sent += 1;
-                    window.note_sent(sent, 32 * 1024, now_ms as u64);
+                    window.note_sent(sent, 32 * 1024, now);
                 }
-                applied.push(sent.min(applied[now_ms] + 1));
-                queue_max = queue_max.max(sent - applied[now_ms]);
+                applied.push(sent.min(applied[ms] + 1));
+                queue_max = queue_max.max(sent - applied[ms]);
             }
 
             assert!(sent > 8000 && queue_max < 30 + 2 * round_trip_ms as u64, "{round_trip_ms}: {sent}, {queue_max}");

@@ -18,6 +18,7 @@ use std::{
 };
 
 use hashbrown::HashSet;
+use rondache_protocol::time::BootTime;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{train::train, written::KeyHandle};
@@ -94,7 +95,7 @@ struct CompressionFamily {
     excess_bytes: usize,
     /// Rises by one for a string that has not shrunk enough, and falls by [`PROBE_ONE_IN`] for one that has.
     failures: u16,
-    trained_ms: u64,
+    trained_at: BootTime,
     pause_ms: u64,
 }
 
@@ -104,9 +105,9 @@ impl CompressionFamily {
             && (self.failures < FAILURES_BEFORE_PROBING || key.hash.is_multiple_of(PROBE_ONE_IN.into()))
     }
 
-    fn wants_sample(&self, now_ms: u64) -> bool {
+    fn wants_sample(&self, now: BootTime) -> bool {
         (self.encoder.is_none() || self.excess_bytes > EXCESS_BYTES_BEFORE_RETRAIN)
-            && now_ms >= self.trained_ms + self.pause_ms
+            && now >= self.trained_at + self.pause_ms
     }
 }
 
@@ -154,9 +155,9 @@ impl CompressionFamilies {
         if self.families.contains_key(&name) { name } else { name.to_shared_family() }
     }
 
-    pub(super) fn action_for(&self, key: KeyHandle, name: FamilyId, now_ms: u64) -> StringAction {
+    pub(super) fn action_for(&self, key: KeyHandle, name: FamilyId, now: BootTime) -> StringAction {
         match self.families.get(&self.own_or_shared_family(name)) {
-            Some(family) if !family.wants_sample(now_ms) => {
+            Some(family) if !family.wants_sample(now) => {
                 if family.is_worth_trying(key) {
                     StringAction::Compress
                 } else {
@@ -212,7 +213,7 @@ impl CompressionFamilies {
 
     /// Trains a dictionary for the largest family in the sample, and empties the sample. `None`: no family has enough
     /// strings in it. The sample then goes on growing, unless it is full.
-    pub(super) fn train(&mut self, totals: &Arc<Totals>, limit_bytes: u64, now_ms: u64) -> Option<Training> {
+    pub(super) fn train(&mut self, totals: &Arc<Totals>, limit_bytes: u64, now: BootTime) -> Option<Training> {
         let families_max =
             ((limit_bytes / DICTIONARY_MEMORY_DIVISOR / MEMORY_BYTES_PER_FAMILY) as usize).clamp(2, FAMILIES_MAX);
         let Some(chosen) = self.choose_family_to_train(&self.sample, families_max) else {
@@ -250,7 +251,7 @@ impl CompressionFamilies {
         family.expected_percent = (if is_better { new_len } else { old_len } * 115).div_ceil(plain_len);
         family.pause_ms =
             if is_better { 0 } else { family.pause_ms * 4 }.clamp(RETRAIN_BACKOFF_MS.start, RETRAIN_BACKOFF_MS.end);
-        family.trained_ms = now_ms;
+        family.trained_at = now;
         family.excess_bytes = 0;
         if is_better && let Some(old) = std::mem::replace(&mut family.encoder, new) {
             family.failures = 0;
@@ -276,13 +277,13 @@ impl CompressionFamilies {
     }
 
     /// Drops dictionaries without strings, and families that have not been seen for a long time.
-    pub(super) fn drop_unused(&mut self, now_ms: u64) {
+    pub(super) fn drop_unused(&mut self, now: BootTime) {
         self.replaced.retain(|dictionary| dictionary.strong_count() > 0);
         self.families.retain(|_, family| match &family.encoder {
             Some(encoder) => {
-                Arc::strong_count(&encoder.dictionary) > 1 || now_ms < family.trained_ms + UNUSED_DICTIONARY_TTL_MS
+                Arc::strong_count(&encoder.dictionary) > 1 || now < family.trained_at + UNUSED_DICTIONARY_TTL_MS
             }
-            None => now_ms < family.trained_ms + 2 * RETRAIN_BACKOFF_MS.end,
+            None => now < family.trained_at + 2 * RETRAIN_BACKOFF_MS.end,
         });
         if self.families.values().all(|family| family.encoder.is_none()) {
             self.context = None;

@@ -10,6 +10,7 @@ use std::collections::VecDeque;
 
 use hashbrown::{HashMap, HashSet};
 use parking_lot::Mutex;
+use rondache_protocol::time::BootTime;
 
 use super::written::KeyHandle;
 
@@ -47,21 +48,21 @@ impl ReadReportQueue {
 pub(super) struct HotKeys {
     /// The number of reported reads of each key in the current window.
     counts: HashMap<u64, u8>,
-    window_end_ms: u64,
+    window_end: BootTime,
     plain: HashSet<u64>,
     /// Each key in `plain`, the time until which its value stays uncompressed (ms), and the value's length. Bound: the
     /// caller limits `plain_bytes`.
-    plain_until: VecDeque<(KeyHandle, u64, u32)>,
+    plain_until: VecDeque<(KeyHandle, BootTime, u32)>,
     pub(super) plain_bytes: u64,
 }
 
 impl HotKeys {
     /// Drains the queue of sampled reads, and counts them by key. Returns the reads whose keys have just become hot.
-    pub(super) fn take_hot(&mut self, reports: &ReadReportQueue, now_ms: u64) -> Vec<KeyHandle> {
+    pub(super) fn take_hot(&mut self, reports: &ReadReportQueue, now: BootTime) -> Vec<KeyHandle> {
         let mut reads = std::mem::take(&mut *reports.0.lock());
-        if now_ms >= self.window_end_ms || self.counts.len() + reads.len() > WINDOW_KEYS_MAX {
+        if now >= self.window_end || self.counts.len() + reads.len() > WINDOW_KEYS_MAX {
             self.counts = HashMap::new();
-            self.window_end_ms = now_ms + WINDOW_MS;
+            self.window_end = now + WINDOW_MS;
         }
         reads.retain(|read| {
             let count = self.counts.entry(read.hash).or_default();
@@ -72,16 +73,16 @@ impl HotKeys {
     }
 
     /// Removes and returns a key whose minute is over.
-    pub(super) fn pop_cooled(&mut self, now_ms: u64) -> Option<KeyHandle> {
-        let (key, _, len) = self.plain_until.pop_front_if(|(_, end_ms, _)| *end_ms <= now_ms)?;
+    pub(super) fn pop_cooled(&mut self, now: BootTime) -> Option<KeyHandle> {
+        let (key, _, len) = self.plain_until.pop_front_if(|(_, end, _)| *end <= now)?;
         self.plain.remove(&key.hash);
         self.plain_bytes -= u64::from(len);
         Some(key)
     }
 
-    pub(super) fn keep_uncompressed(&mut self, key: KeyHandle, len: usize, now_ms: u64) {
+    pub(super) fn keep_uncompressed(&mut self, key: KeyHandle, len: usize, now: BootTime) {
         if self.plain.insert(key.hash) {
-            self.plain_until.push_back((key, now_ms + KEEP_UNCOMPRESSED_MS, len as u32));
+            self.plain_until.push_back((key, now + KEEP_UNCOMPRESSED_MS, len as u32));
             self.plain_bytes += len as u64;
         }
     }

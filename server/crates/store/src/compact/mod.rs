@@ -42,6 +42,7 @@ use std::{
     },
 };
 
+use rondache_protocol::time::BootTime;
 use smallvec::SmallVec;
 
 use self::{
@@ -212,7 +213,7 @@ pub struct Compactor<'s> {
     store: &'s Store,
     pages: &'s dyn DefragHints,
     task: CompactionTask,
-    now_ms: u64,
+    now: BootTime,
     /// The keys to compress. Bound: one load of the queue of written keys, one sample, and the hot keys.
     pending: Vec<KeyHandle>,
     /// The position in the queue of written keys up to which they were moved to `pending`.
@@ -241,7 +242,7 @@ impl<'s> Compactor<'s> {
             store,
             pages,
             task: CompactionTask::default(),
-            now_ms: 0,
+            now: BootTime::ZERO,
             pending: Vec::new(),
             taken_up_to: 0,
             cursor: Cursor::default(),
@@ -258,8 +259,8 @@ impl<'s> Compactor<'s> {
     }
 
     /// Sets the task for the next steps, takes the written keys, and drops dictionaries that are no longer needed. To
-    /// be called many times a second, also while there is nothing to do. `now_ms` is any clock that never goes back.
-    pub fn assign(&mut self, task: CompactionTask, now_ms: u64) {
+    /// be called many times a second, also while there is nothing to do.
+    pub fn assign(&mut self, task: CompactionTask, now: BootTime) {
         let written = &self.store.compaction.written;
         let compresses = task.strings != CompressionScope::None;
         written.set_memory_limit(compresses.then_some(task.limit_bytes));
@@ -267,19 +268,19 @@ impl<'s> Compactor<'s> {
             self.begin_search();
         }
         self.task = task;
-        self.now_ms = now_ms;
+        self.now = now;
 
         self.reset_if_flushed();
-        self.families.drop_unused(now_ms);
+        self.families.drop_unused(now);
 
         // Hot strings that are plain already need no room, and must be known before they are compressed again.
-        self.newly_hot = self.hot.take_hot(&self.store.compaction.reports, now_ms);
+        self.newly_hot = self.hot.take_hot(&self.store.compaction.reports, now);
         self.decompress_hot_strings(0);
 
         if self.pending.is_empty() {
             self.taken_up_to = written.end();
             self.pending = written.take();
-            self.pending.extend(std::iter::from_fn(|| self.hot.pop_cooled(now_ms)));
+            self.pending.extend(std::iter::from_fn(|| self.hot.pop_cooled(now)));
         }
 
         if !compresses {
@@ -359,7 +360,7 @@ impl<'s> Compactor<'s> {
     pub fn decompress_hot_strings(&mut self, mut room_bytes: u64) {
         for key in std::mem::take(&mut self.newly_hot) {
             match self.decompress(key, &mut room_bytes) {
-                Some(len) => self.hot.keep_uncompressed(key, len, self.now_ms),
+                Some(len) => self.hot.keep_uncompressed(key, len, self.now),
                 None => self.newly_hot.push(key),
             }
         }
@@ -382,7 +383,7 @@ impl<'s> Compactor<'s> {
 
     fn train(&mut self) {
         let totals = &self.store.compaction.totals;
-        let Some(training) = self.families.train(totals, self.task.limit_bytes, self.now_ms) else { return };
+        let Some(training) = self.families.train(totals, self.task.limit_bytes, self.now) else { return };
 
         if training.has_new_dictionary {
             self.begin_search();
@@ -443,7 +444,7 @@ impl<'s> Compactor<'s> {
 
         // A compressed string gets here only if its dictionary was withdrawn. Without a new one it becomes plain.
         let family = FamilyId::of(entry.key(), len);
-        let action = self.families.action_for(key, family, self.now_ms);
+        let action = self.families.action_for(key, family, self.now);
         (action != StringAction::Nothing || entry.is_compressed()).then_some((family, action))
     }
 

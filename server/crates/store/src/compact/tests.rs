@@ -2,6 +2,8 @@
 
 use std::{borrow::Cow, cell::Cell};
 
+use rondache_protocol::time::UnixTime;
+
 use super::*;
 use crate::{
     keyspace::{CommandContext, Keyspace, Ttl},
@@ -14,7 +16,7 @@ const TASK: CompactionTask =
     CompactionTask { strings: CompressionScope::All, defragments: false, limit_bytes: 256 << 20 };
 
 fn keyspace(store: &Store) -> Keyspace<'_> {
-    Keyspace::new(store, &NoObserver, CommandContext { touch: true, ..CommandContext::background_at(0) })
+    Keyspace::new(store, &NoObserver, CommandContext { touch: true, ..CommandContext::background_at(UnixTime::ZERO) })
 }
 
 fn with_key<R>(
@@ -64,7 +66,7 @@ fn user_key_and_value(number: usize) -> (String, Vec<u8>) {
 /// Does all of the compactor's work, once for each second of virtual time in `seconds`. Defragmentation gets one round.
 fn run_compaction_rounds(compactor: &mut Compactor<'_>, task: CompactionTask, seconds: Range<u64>) {
     for second in seconds {
-        compactor.assign(task, second * 1000);
+        compactor.assign(task, BootTime::from_ms(second * 1000));
         while compactor.has_strings_to_compress() {
             while compactor.compress_written() || compactor.walk() {}
         }
@@ -124,7 +126,12 @@ fn each_way_to_write_costs_the_compactor_one_visit() {
         ks.put_object(key, Object::Hash(session_key_and_hash(1).1), Ttl::Clear)
     });
     with_key(&mut ks, "user:edited", |ks, key| {
-        ks.collection_or_insert::<Hash>(key).unwrap().insert(b"field", &value, 0, &EncodingLimits::default());
+        ks.collection_or_insert::<Hash>(key).unwrap().insert(
+            b"field",
+            &value,
+            UnixTime::ZERO,
+            &EncodingLimits::default(),
+        );
         ks.notify_change(key, EventClass::HASH, "hset");
     });
     // So many keys divide the table of a whole database.
@@ -152,7 +159,7 @@ fn walk_finds_the_strings_that_the_queue_has_missed() {
     assert_eq!(store.savings().values, 12_000);
 
     for strings in [CompressionScope::None, CompressionScope::OfReplicas] {
-        compactor.assign(CompactionTask { strings, ..task }, 2000);
+        compactor.assign(CompactionTask { strings, ..task }, BootTime::from_ms(2000));
         fill(&store, 0..10, user_key_and_value);
         run_compaction_rounds(&mut compactor, CompactionTask { strings, ..task }, 2..3);
         assert_eq!(store.savings().values, 11_990);
@@ -182,7 +189,7 @@ fn string_that_is_changed_in_place_stays_plain_until_it_is_replaced() {
 
     with_key(&mut ks, "user:1", |ks, key| ks.resize_string(key, 600).unwrap());
     with_key(&mut ks, "user:2", |ks, key| ks.string_bytes_mut(key).unwrap().unwrap()[0] = b'x');
-    with_key(&mut ks, "user:3", |ks, key| ks.set_deadline(key, Some(9)));
+    with_key(&mut ks, "user:3", |ks, key| ks.set_deadline(key, Some(UnixTime::from_ms(9))));
     assert!(is_compressed(&mut ks, "user:3"));
 
     run_compaction_rounds(&mut compactor, TASK, 2..3);
@@ -224,7 +231,7 @@ fn string_that_is_read_often_becomes_plain_if_there_is_room() {
     for (room_bytes, stays_compressed) in [(100, true), (1000, false)] {
         (0..100).for_each(|_| drop(get(&mut ks, "user:5")));
         (0..3000).for_each(|number| drop(get(&mut ks, &user_key_and_value(number).0)));
-        compactor.assign(TASK, 2000);
+        compactor.assign(TASK, BootTime::from_ms(2000));
         compactor.decompress_hot_strings(room_bytes);
         assert_eq!(is_compressed(&mut ks, "user:5"), stays_compressed);
     }
@@ -361,8 +368,10 @@ fn entries_of_each_form_are_the_same_after_their_blocks_have_moved() {
         |number: usize| (format!("{number}"), incompressible_bytes(number).repeat(120)[..number * 131].to_vec());
     fill(&store, 0..400, sized);
     let mut hash = Hash::default();
-    hash.insert(b"field", &incompressible_bytes(1), 0, &EncodingLimits::default());
-    with_key(&mut ks, "hash", |ks, key| ks.put_object(key, crate::object::Object::Hash(hash.clone()), Ttl::At(7)));
+    hash.insert(b"field", &incompressible_bytes(1), UnixTime::ZERO, &EncodingLimits::default());
+    with_key(&mut ks, "hash", |ks, key| {
+        ks.put_object(key, crate::object::Object::Hash(hash.clone()), Ttl::At(UnixTime::from_ms(7)))
+    });
 
     let savings = store.savings();
     pages.0.set(0);
@@ -377,7 +386,10 @@ fn entries_of_each_form_are_the_same_after_their_blocks_have_moved() {
         (0..3000).map(user_key_and_value).chain((0..400).map(sized)).all(|(name, value)| get(&mut ks, &name) == value)
     );
     with_key(&mut ks, "hash", |ks, key| {
-        assert_eq!((ks.read_collection(key), ks.deadline_ms(key)), (Ok(Some(Cow::Borrowed(&hash))), Some(Some(7))))
+        assert_eq!(
+            (ks.read_collection(key), ks.deadline(key)),
+            (Ok(Some(Cow::Borrowed(&hash))), Some(Some(UnixTime::from_ms(7))))
+        )
     });
     assert_eq!(store.savings(), savings);
 }
@@ -386,7 +398,7 @@ fn entries_of_each_form_are_the_same_after_their_blocks_have_moved() {
 fn session_key_and_hash(number: usize) -> (String, Hash) {
     let mut hash = Hash::default();
     for field in 0..if number.is_multiple_of(10) { 6 } else { 1 } {
-        hash.insert(&[field], &record(1, number + usize::from(field)), 0, &EncodingLimits::default());
+        hash.insert(&[field], &record(1, number + usize::from(field)), UnixTime::ZERO, &EncodingLimits::default());
     }
     (format!("session:{number}"), hash)
 }
@@ -397,7 +409,7 @@ fn compressed_hashes_are_read_changed_and_saved_as_plain_ones() {
     let mut compactor = Compactor::new(&store, &NoDefragHints);
     let mut ks = keyspace(&store);
     for (name, hash) in (0..2000).map(session_key_and_hash) {
-        with_key(&mut ks, &name, |ks, key| ks.put_object(key, Object::Hash(hash), Ttl::At(9)));
+        with_key(&mut ks, &name, |ks, key| ks.put_object(key, Object::Hash(hash), Ttl::At(UnixTime::from_ms(9))));
     }
 
     let save = |ks: &mut Keyspace<'_>, deleted: Range<usize>| {
@@ -428,8 +440,13 @@ fn compressed_hashes_are_read_changed_and_saved_as_plain_ones() {
 
     for name in ["session:0", "session:1"] {
         with_key(&mut ks, name, |ks, key| {
-            assert!(ks.collection_or_insert::<Hash>(key).unwrap().insert(b"new", b"", 0, &EncodingLimits::default()));
-            assert!(ks.collection_or_insert::<Hash>(key).unwrap().remove(b"new", 0));
+            assert!(ks.collection_or_insert::<Hash>(key).unwrap().insert(
+                b"new",
+                b"",
+                UnixTime::ZERO,
+                &EncodingLimits::default()
+            ));
+            assert!(ks.collection_or_insert::<Hash>(key).unwrap().remove(b"new", UnixTime::ZERO));
         });
     }
     assert!((0..100).all(|_| is_intact(&mut ks, 10) && is_intact(&mut ks, 11)));

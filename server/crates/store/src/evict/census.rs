@@ -5,7 +5,7 @@
 
 use std::{ops::Range, sync::Arc};
 
-use rondache_protocol::bus::identity::Identity;
+use rondache_protocol::{bus::identity::Identity, time::UnixTime};
 
 use super::{Candidates, Scope, kept::EvictionExemptions};
 use crate::{
@@ -75,14 +75,14 @@ impl Census {
 #[derive(Debug)]
 pub(super) struct CachedCensus {
     of: (Scope, Option<Identity>),
-    taken_ms: u64,
+    taken_at: UnixTime,
     uses_left: usize,
     census: Arc<Census>,
 }
 
 impl CachedCensus {
-    fn is_valid(&self, now_ms: u64) -> bool {
-        self.uses_left > 0 && self.taken_ms.abs_diff(now_ms) <= CENSUS_AGE_MAX_MS
+    fn is_valid(&self, now: UnixTime) -> bool {
+        self.uses_left > 0 && self.taken_at.abs_diff(now) <= CENSUS_AGE_MAX_MS
     }
 }
 
@@ -116,7 +116,7 @@ impl<'k> CandidateFilter<'k> {
 
     pub(super) fn accepts(self, (db, content): (usize, &Db), place: Location) -> bool {
         let entry = content.table.entry(place);
-        (self.scope == Scope::All || entry.deadline_ms().is_some())
+        (self.scope == Scope::All || entry.deadline().is_some())
             && self.slots.has_key(content.database, entry.key())
             && !self.keep.has(db, entry.key())
     }
@@ -144,11 +144,11 @@ impl Keyspace<'_> {
     pub fn eviction_census(&mut self, candidates: Candidates<'_>) -> Arc<Census> {
         self.release();
         let store = self.store();
-        let now_ms = self.now_ms();
+        let now = self.now();
         let of = (candidates.scope, candidates.replica);
 
         for recent in store.evictor.censuses.lock().iter_mut() {
-            if recent.of == of && recent.is_valid(now_ms) {
+            if recent.of == of && recent.is_valid(now) {
                 recent.uses_left -= 1;
                 return recent.census.clone();
             }
@@ -157,8 +157,8 @@ impl Keyspace<'_> {
         let census = Arc::new(Census::take(store, candidates));
         let uses_left = (census.candidate_count() / 4).max(USES_BEFORE_RECOUNT_MIN);
         let mut censuses = store.evictor.censuses.lock();
-        censuses.retain(|recent| recent.of != of && recent.is_valid(now_ms));
-        censuses.push(CachedCensus { of, taken_ms: now_ms, uses_left, census: census.clone() });
+        censuses.retain(|recent| recent.of != of && recent.is_valid(now));
+        censuses.push(CachedCensus { of, taken_at: now, uses_left, census: census.clone() });
         census
     }
 

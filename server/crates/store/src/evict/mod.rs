@@ -169,7 +169,7 @@ impl Evictor {
     }
 
     pub(super) fn note_evicted_value(&self, entry: EntryRef<'_>) {
-        if !self.has_evicted_data.load(Relaxed) && entry.deadline_ms().is_none() {
+        if !self.has_evicted_data.load(Relaxed) && entry.deadline().is_none() {
             self.has_evicted_data.store(true, Relaxed);
         }
     }

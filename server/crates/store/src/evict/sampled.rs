@@ -1,5 +1,7 @@
 //! The policies with Redis's names: evict the worst key of a sample. See <https://valkey.io/topics/lru-cache/>.
 
+use rondache_protocol::time::UnixTime;
+
 use super::{
     Candidates,
     census::{BUCKETS_PER_LOCK_MAX, CandidateFilter, RANDOM_SHARD_ATTEMPTS_MAX},
@@ -36,14 +38,14 @@ impl Keyspace<'_> {
         rng: &mut fastrand::Rng,
     ) -> bool {
         let census = self.eviction_census(candidates);
-        let now_ms = self.now_ms();
+        let now = self.now();
 
         for _ in 0..RANDOM_SHARD_ATTEMPTS_MAX {
             let Some(shard) = census.weighted_random_shard(rng) else { break };
             self.hold_shard(shard);
             let locked = self.shard(shard);
             let sample = sample(locked, CandidateFilter::new(locked, candidates), samples, rng);
-            let worst = sample.max_by_key(|&(_, _, entry)| eviction_score(entry, criterion, now_ms));
+            let worst = sample.max_by_key(|&(_, _, entry)| eviction_score(entry, criterion, now));
             let victim = worst.map(|(db, place, _)| (db, place));
             if self.evict_and_unlock(shard, victim) {
                 return true;
@@ -74,13 +76,13 @@ fn sample<'s>(
     })
 }
 
-fn eviction_score(entry: EntryRef<'_>, criterion: Criterion, now_ms: u64) -> u64 {
+fn eviction_score(entry: EntryRef<'_>, criterion: Criterion, now: UnixTime) -> u64 {
     match criterion {
-        Criterion::Idle => u64::from(((now_ms / 1000) as u32).wrapping_sub(entry.access_clock()) & ACCESS_MAX),
+        Criterion::Idle => u64::from((now.as_secs() as u32).wrapping_sub(entry.access_clock()) & ACCESS_MAX),
         Criterion::Rare(decay_minutes) => {
-            u64::from(255 - lfu::decayed_count(entry.access_clock(), (now_ms / 60_000) as u32, decay_minutes))
+            u64::from(255 - lfu::decayed_count(entry.access_clock(), now.as_mins() as u32, decay_minutes))
         }
-        Criterion::Deadline => u64::MAX - entry.deadline_ms().unwrap_or(u64::MAX),
+        Criterion::Deadline => UnixTime::MAX - entry.deadline().unwrap_or(UnixTime::MAX),
         Criterion::Random => 0,
     }
 }

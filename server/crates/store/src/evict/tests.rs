@@ -1,5 +1,7 @@
 //! Eviction with shards of very different sizes.
 
+use rondache_protocol::time::UnixTime;
+
 use super::{Candidates, Scope, sampled::Criterion};
 use crate::{
     Store,
@@ -16,7 +18,7 @@ const POLICIES: [EvictFn; 3] = [
 ];
 
 fn keyspace(store: &Store) -> Keyspace<'_> {
-    Keyspace::new(store, &NoObserver, CommandContext::background_at(0))
+    Keyspace::new(store, &NoObserver, CommandContext::background_at(UnixTime::ZERO))
 }
 
 fn put(ks: &mut Keyspace<'_>, name: &str, ttl: Ttl) {
@@ -54,7 +56,7 @@ fn only_candidate_of_a_large_shard_is_found_although_the_census_lacks_it() {
     (0..50_000).for_each(|number| put(&mut ks, &format!("{{large}}:{number}"), Ttl::Clear));
     for evict in POLICIES {
         assert!(!evict(&mut ks, candidates, &mut rng));
-        put(&mut ks, "{large}:volatile", Ttl::At(1000));
+        put(&mut ks, "{large}:volatile", Ttl::At(UnixTime::from_ms(1000)));
         assert!(evict(&mut ks, candidates, &mut rng));
         assert_eq!(ks.len(), 50_000);
     }

@@ -15,9 +15,7 @@ impl<'s> Keyspace<'s> {
         let table = &self.db_mut(key).table;
         let place = table.find(key.hash, key.bytes)?;
         let entry = table.entry(place);
-        if entry.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= self.command_context.now_ms)
-            && !self.is_stale(key)
-        {
+        if entry.deadline().is_some_and(|deadline| deadline <= self.command_context.now) && !self.is_stale(key) {
             self.remove_expired_at(key, place);
             self.db_mut(key).table.shrink_if_sparse();
             return None;
@@ -65,44 +63,44 @@ impl<'s> Keyspace<'s> {
 
     pub(crate) fn put_payload(&mut self, key: &Key<'_>, payload: Payload<'_>, ttl: Ttl) {
         let place = self.locate_and_touch(key);
-        let (old_deadline_ms, access, old_marks) = match place.map(|place| self.db_mut(key).table.entry(place)) {
-            Some(old) => (old.deadline_ms(), old.access_clock(), old.marks()),
+        let (old_deadline, access, old_marks) = match place.map(|place| self.db_mut(key).table.entry(place)) {
+            Some(old) => (old.deadline(), old.access_clock(), old.marks()),
             None => (None, self.initial_access_bits(), Marks::empty()),
         };
 
         let marks = if ttl == Ttl::Keep { old_marks } else { Marks::empty() };
-        let deadline_ms = match ttl {
+        let deadline = match ttl {
             Ttl::Clear => None,
-            Ttl::Keep => old_deadline_ms,
-            Ttl::At(deadline_ms) => Some(deadline_ms),
+            Ttl::Keep => old_deadline,
+            Ttl::At(deadline) => Some(deadline),
         };
-        let field_deadline_ms = match &payload {
+        let field_deadline = match &payload {
             Payload::Object(Object::Hash(hash)) => hash.earliest_deadline(),
             _ => None,
         };
 
-        let entry = EntryBox::new(key.bytes, payload, deadline_ms, access).with_marks(marks);
+        let entry = EntryBox::new(key.bytes, payload, deadline, access).with_marks(marks);
         match place {
             None => self.insert(key, entry),
             Some(place) => {
                 let db = self.db_mut(key);
-                db.track_deadline_change(old_deadline_ms, deadline_ms);
+                db.track_deadline_change(old_deadline, deadline);
                 let old = db.table.replace(place, entry);
                 db.forget_field_deadlines(key.bytes);
                 self.free_replaced_entry(key, place, old);
             }
         }
 
-        if let Some(deadline_ms) = field_deadline_ms {
-            self.note_field_deadline(key, deadline_ms);
+        if let Some(deadline) = field_deadline {
+            self.note_field_deadline(key, deadline);
         }
         self.queue_for_compression(key);
     }
 
-    /// Records for the expiry sweep that a field of the hash at `key` expires at `deadline_ms`. Every command that sets
+    /// Records for the expiry sweep that a field of the hash at `key` expires at `deadline`. Every command that sets
     /// a field's deadline in place must call it. If the whole hash is replaced, this happens automatically.
-    pub fn note_field_deadline(&mut self, key: &Key<'_>, deadline_ms: u64) {
-        self.db_mut(key).note_field_deadline(key.bytes, deadline_ms);
+    pub fn note_field_deadline(&mut self, key: &Key<'_>, deadline: UnixTime) {
+        self.db_mut(key).note_field_deadline(key.bytes, deadline);
     }
 
     /// Records that no field of a hash has a deadline any more.
@@ -173,7 +171,7 @@ impl<'s> Keyspace<'s> {
                 true => Payload::Shared(Arc::new(LongString::from_single_piece(bytes))),
                 false => Payload::Bytes(&bytes),
             };
-            let entry = EntryBox::new_unsplit(view.key(), payload, view.deadline_ms(), view.access_clock());
+            let entry = EntryBox::new_unsplit(view.key(), payload, view.deadline(), view.access_clock());
             let entry = entry.with_marks(view.marks());
             entry.as_ref().mark_raw();
             (entry, ())
@@ -223,20 +221,20 @@ impl<'s> Keyspace<'s> {
     }
 
     /// Removes a key, and returns its value, deadline and shield flags (RENAME). Strings are returned as shared bytes.
-    pub fn take(&mut self, key: &Key<'_>) -> Option<(OwnedValue, Option<u64>, Marks)> {
+    pub fn take(&mut self, key: &Key<'_>) -> Option<(OwnedValue, Option<UnixTime>, Marks)> {
         if self.is_shielding() {
             self.note_removal(key);
         }
         let place = self.locate_for_write(key)?;
         let entry = self.unlink_and_shrink(key, place);
-        let deadline_ms = entry.as_ref().deadline_ms();
+        let deadline = entry.as_ref().deadline();
         let marks = entry.as_ref().marks();
-        Some((entry.into_value(), deadline_ms, marks))
+        Some((entry.into_value(), deadline, marks))
     }
 
     /// Stores the result of [`Keyspace::take`].
-    pub fn put_owned_value(&mut self, key: &Key<'_>, taken: OwnedValue, deadline_ms: Option<u64>) {
-        let ttl = deadline_ms.map_or(Ttl::Clear, Ttl::At);
+    pub fn put_owned_value(&mut self, key: &Key<'_>, taken: OwnedValue, deadline: Option<UnixTime>) {
+        let ttl = deadline.map_or(Ttl::Clear, Ttl::At);
         match taken {
             OwnedValue::String(bytes) => self.put_shared_string(key, bytes, ttl),
             OwnedValue::Object(object) => self.put_object(key, object, ttl),
@@ -245,13 +243,13 @@ impl<'s> Keyspace<'s> {
 
     /// Sets or removes the deadline of a key. Returns `false` if there is no such key. If the deadline is in the past,
     /// the caller must delete the key instead.
-    pub fn set_deadline(&mut self, key: &Key<'_>, deadline_ms: Option<u64>) -> bool {
+    pub fn set_deadline(&mut self, key: &Key<'_>, deadline: Option<UnixTime>) -> bool {
         let Some(place) = self.locate_for_write(key) else { return false };
         let db = self.db_mut(key);
-        let old_deadline_ms = db.table.entry(place).deadline_ms();
-        db.track_deadline_change(old_deadline_ms, deadline_ms);
-        if !db.table.entry_mut(place).set_deadline_in_place(deadline_ms) {
-            db.table.update(place, |entry| (entry.rebuild(None, deadline_ms), ()));
+        let old_deadline = db.table.entry(place).deadline();
+        db.track_deadline_change(old_deadline, deadline);
+        if !db.table.entry_mut(place).set_deadline_in_place(deadline) {
+            db.table.update(place, |entry| (entry.rebuild(None, deadline), ()));
         }
         true
     }

@@ -4,11 +4,13 @@
 //! are absolute and include their jitter, SPOP becomes SREM, and floating-point additions become their results. Tests
 //! of the command families apply the effects to a second node, and compare.
 
+use rondache_protocol::time::BootTime;
+
 use super::*;
 use crate::replicate::{
     EMPTY_EFFECT,
     append::{RemoteWrite, SendersToWake},
-    changes::ChangeEntry,
+    changes::{ChangeEntry, ChangeTime},
     pending::PendingEffects,
 };
 
@@ -53,7 +55,7 @@ impl<'s> Keyspace<'s> {
 
         let kind = if self.command_context.client_id == 0 { ChangeKind::Lapse } else { kind };
         let store = self.store;
-        let at_ms = self.change_time_ms();
+        let changed_at = self.change_time();
         let db = self.command_context.db as u8;
 
         // The entry needs the sequence number of this change. An owner advances the slot's number only after the
@@ -61,14 +63,17 @@ impl<'s> Keyspace<'s> {
         let is_uncounted = self.command_context.role == ExpiryRole::Owner;
         let shard = self.shard_mut(key.shard());
         let seq = shard.position(key.slot).seq + u64::from(is_uncounted);
-        shard.add_to_change_list(ChangeEntry { hash: key.hash, seq, at_ms, slot: key.slot, db, kind }, store.changes());
+        shard.add_to_change_list(
+            ChangeEntry { hash: key.hash, seq, changed_at, slot: key.slot, db, kind },
+            store.changes(),
+        );
         store.shards[key.shard()].slots_hint.publish_changes_end(shard.change_list_end_address());
     }
 
-    pub(crate) fn change_time_ms(&self) -> u32 {
-        match self.options.retention.now_boot_ms {
-            0 => self.store.changes().now_ms(),
-            now_ms => now_ms as u32,
+    pub(crate) fn change_time(&self) -> ChangeTime {
+        match self.options.retention.now {
+            BootTime::ZERO => self.store.changes().now(),
+            now => ChangeTime::from_boot(now),
         }
     }
 
@@ -115,7 +120,7 @@ impl<'s> Keyspace<'s> {
     }
 
     fn push_effect<'a>(&mut self, slot: u16, words: impl ExactSizeIterator<Item = &'a [u8]>) {
-        self.effects.pending.push((slot, self.command_context.db, self.command_context.now_ms), words);
+        self.effects.pending.push((slot, self.command_context.db, self.command_context.now), words);
     }
 
     /// Called after a command: appends its effects to the replicas' streams. If the command changed something but its
@@ -216,9 +221,9 @@ impl<'s> Keyspace<'s> {
         let shard = usize::from(slot) % SHARDS;
         let Some(id) = self.command_context.write_id.filter(|_| self.holds(shard)) else { return };
         let forwarded = RemoteWrite { id, reply, retention: self.options.retention };
-        let now_ms = self.now_ms();
+        let now = self.now();
         let mut wakes = std::mem::take(&mut self.effects.wakes);
-        self.shard_mut(shard).append_noop_write(slot, forwarded, now_ms, &mut wakes);
+        self.shard_mut(shard).append_noop_write(slot, forwarded, now, &mut wakes);
         self.effects.wakes = wakes;
     }
 
@@ -291,9 +296,9 @@ impl<'s> Keyspace<'s> {
     /// Looks up whether a retried remote write, first sent `age_ms` ago, has already run. The slot's shard must be
     /// locked.
     pub fn retry_status(&self, slot: u16, id: WriteId, age_ms: u32) -> RetryStatus {
-        let tried_ms = self.options.retention.now_boot_ms.saturating_sub(u64::from(age_ms));
+        let tried_at = self.options.retention.now.saturating_sub(u64::from(age_ms));
         let slots = self.shard(usize::from(slot) % SHARDS).slots.as_ref();
-        slots.map_or(RetryStatus::NotExecuted, |slots| slots.recent.find(slot, id, tried_ms))
+        slots.map_or(RetryStatus::NotExecuted, |slots| slots.recent.find(slot, id, tried_at))
     }
 
     /// Whether this node may expire the key, which only the slot's owner does. The key's shard must be locked.

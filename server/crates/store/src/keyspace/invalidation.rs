@@ -54,7 +54,7 @@ impl Keyspace<'_> {
         let shards = self.shards_of(self.command_context.db);
         let mut work = 0;
         if walk.shard == 0 && walk.position.is_none() {
-            self.store.invalidated.add(self.command_context.db, &walk.prefix, self.now_ms());
+            self.store.invalidated.add(self.command_context.db, &walk.prefix, self.now());
             walk.shard = shards.start;
         }
 
@@ -122,14 +122,16 @@ impl Keyspace<'_> {
         }
 
         let limits = self.store.changes();
-        let at_ms = self.change_time_ms();
+        let changed_at = self.change_time();
         let db = self.command_context.db as u8;
         self.flush_effects(None);
 
         for slot in slots.indexes().map(|index| (index * SHARDS + shard) as u16) {
             let seq = self.shard(shard).position(slot).seq + 1;
-            self.shard_mut(shard)
-                .add_to_change_list(ChangeEntry { hash: 0, seq, at_ms, slot, db, kind: ChangeKind::Flush }, limits);
+            self.shard_mut(shard).add_to_change_list(
+                ChangeEntry { hash: 0, seq, changed_at, slot, db, kind: ChangeKind::Flush },
+                limits,
+            );
             self.append_empty_effect(slot);
         }
     }

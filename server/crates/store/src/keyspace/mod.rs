@@ -24,6 +24,7 @@ pub use rondache_common::options::AccessPolicy;
 use rondache_protocol::{
     bus::{changes::Kind as ChangeKind, identity::WriteId, replicate::SlotPosition},
     slot::Database,
+    time::UnixTime,
 };
 
 pub use self::{
@@ -59,15 +60,15 @@ pub enum Ttl {
     Clear,
     /// The key keeps the deadline it has.
     Keep,
-    /// The key expires at this Unix time in ms.
-    At(u64),
+    /// The key expires at this time.
+    At(UnixTime),
 }
 
 impl Ttl {
     /// The new deadline, if there is one.
-    pub(crate) const fn deadline_ms(self) -> Option<u64> {
+    pub(crate) const fn deadline(self) -> Option<UnixTime> {
         match self {
-            Self::At(deadline_ms) => Some(deadline_ms),
+            Self::At(deadline) => Some(deadline),
             Self::Clear | Self::Keep => None,
         }
     }
@@ -87,8 +88,8 @@ pub enum ExpiryRole {
 pub struct CommandContext {
     /// The database that the client selected.
     pub db: usize,
-    /// The time of the command (Unix time in ms).
-    pub now_ms: u64,
+    /// The time of the command.
+    pub now: UnixTime,
     /// The client's id. 0 marks work that no client requested, such as expiry and eviction.
     pub client_id: u64,
     /// Whether reads count as accesses (CLIENT NO-TOUCH disables it).
@@ -102,11 +103,11 @@ pub struct CommandContext {
 }
 
 impl CommandContext {
-    /// The context for work that no client requested, in database 0. `now_ms` is a Unix time.
-    pub const fn background_at(now_ms: u64) -> Self {
+    /// The context for work that no client requested, in database 0.
+    pub const fn background_at(now: UnixTime) -> Self {
         let role = ExpiryRole::Owner;
         let reader = ReadingClient::NON_WAITING;
-        Self { db: 0, now_ms, client_id: 0, touch: false, role, write_id: None, reader }
+        Self { db: 0, now, client_id: 0, touch: false, role, write_id: None, reader }
     }
 }
 
@@ -299,9 +300,9 @@ impl<'s> Keyspace<'s> {
         only.map_or(0..SHARDS, |shard| shard..shard + 1)
     }
 
-    /// The time of the running command (Unix time in ms).
-    pub fn now_ms(&self) -> u64 {
-        self.command_context.now_ms
+    /// The time of the running command.
+    pub fn now(&self) -> UnixTime {
+        self.command_context.now
     }
 
     #[inline]
@@ -311,9 +312,9 @@ impl<'s> Keyspace<'s> {
 
     fn insert_and_locate(&mut self, key: &Key<'_>, entry: EntryBox) -> Location {
         let db = self.db_mut(key);
-        db.track_deadline_change(None, entry.as_ref().deadline_ms());
+        db.track_deadline_change(None, entry.as_ref().deadline());
         *db.slot_key_count_mut(key.slot) += 1;
-        let is_volatile = entry.as_ref().deadline_ms().is_some();
+        let is_volatile = entry.as_ref().deadline().is_some();
         let evictor = &self.store.evictor;
         let meta = if evictor.is_on() { evictor.admit(key.shard(), key.hash, is_volatile) } else { 0 };
         let place = self.db_mut(key).table.insert(key.hash, entry, meta);
@@ -335,7 +336,7 @@ impl<'s> Keyspace<'s> {
 
         let db = self.db_mut(key);
         let entry = db.table.remove(key.hash, place);
-        db.track_deadline_change(entry.as_ref().deadline_ms(), None);
+        db.track_deadline_change(entry.as_ref().deadline(), None);
         db.forget_field_deadlines(key.bytes);
         *db.slot_key_count_mut(key.slot) -= 1;
 
@@ -356,7 +357,7 @@ impl<'s> Keyspace<'s> {
         let selected = std::mem::replace(&mut self.command_context.db, db);
 
         let entry = self.unlink_and_shrink(&key, place);
-        self.store.note_eviction(db, entry.as_ref(), self.now_ms());
+        self.store.note_eviction(db, entry.as_ref(), self.now());
         // Do not free the entry in the background: a write is waiting for this memory.
         self.locks.garbage.push(entry);
 
@@ -447,13 +448,13 @@ impl<'s> Keyspace<'s> {
     #[inline]
     fn initial_access_bits(&self) -> u32 {
         match self.options.access_policy {
-            AccessPolicy::Clock => (self.command_context.now_ms / 1000) as u32 & super::entry::ACCESS_MAX,
+            AccessPolicy::Clock => self.command_context.now.as_secs() as u32 & super::entry::ACCESS_MAX,
             AccessPolicy::Lfu { .. } => super::lfu::initial_access_bits(self.now_minutes()),
         }
     }
 
     fn now_minutes(&self) -> u32 {
-        (self.command_context.now_ms / 60_000) as u32
+        self.command_context.now.as_mins() as u32
     }
 }
 
@@ -534,7 +535,7 @@ impl<'s> Keyspace<'s> {
     /// Whether an entry is past its TTL and any `STALE` period. All commands treat such a key as missing.
     #[inline]
     pub(crate) fn has_expired(&self, entry: EntryRef<'_>) -> bool {
-        entry.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= self.command_context.now_ms)
+        entry.deadline().is_some_and(|deadline| deadline <= self.command_context.now)
             && self.is_past_stale_period(entry)
     }
 
@@ -574,9 +575,9 @@ impl<'s> Keyspace<'s> {
         table.find(key.hash, key.bytes).map(|place| table.entry(place))
     }
 
-    /// When the key expires (Unix time in ms). `None`: there is no such key. `Some(None)`: it never expires.
-    pub fn deadline_ms(&self, key: &Key<'_>) -> Option<Option<u64>> {
-        self.peek(key).map(EntryRef::deadline_ms)
+    /// When the key expires. `None`: there is no such key. `Some(None)`: it never expires.
+    pub fn deadline(&self, key: &Key<'_>) -> Option<Option<UnixTime>> {
+        self.peek(key).map(EntryRef::deadline)
     }
 }
 

@@ -133,9 +133,8 @@ impl<'s> Keyspace<'s> {
         if self.lookups.hits.get().wrapping_add(self.lookups.random.get()).is_multiple_of(HITS_PER_SAMPLE) {
             self.count_sampled_hit(key);
         }
-        entry.deadline_ms().is_some_and(|deadline_ms| {
-            deadline_ms <= self.command_context.now_ms + self.shield.due_window_ms
-                || entry.marks().contains(Marks::IN_DOUBT)
+        entry.deadline().is_some_and(|deadline| {
+            deadline <= self.command_context.now + self.shield.due_window_ms || entry.marks().contains(Marks::IN_DOUBT)
         })
     }
 
@@ -156,7 +155,7 @@ impl<'s> Keyspace<'s> {
     }
 
     pub(super) fn wrapping_now(&self) -> WrappingTime {
-        WrappingTime::from_unix_ms(self.command_context.now_ms)
+        WrappingTime::from_unix(self.command_context.now)
     }
 
     fn load_records_mut(&mut self, key: &Key<'_>) -> &mut LoadRecords {
@@ -182,9 +181,9 @@ impl<'s> Keyspace<'s> {
         let invalidated = &self.store.invalidated;
         let now = self.wrapping_now();
         let name = record_id(db, key);
-        let random = (self.lookups.random.get() ^ name ^ self.now_ms()).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
-        let now_ms = self.now_ms();
-        let new = || invalidated.new_load_record(random as u32, rule.options.lag_ms, now_ms);
+        let random = (self.lookups.random.get() ^ name ^ self.now().as_ms()).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
+        let unix_time = self.now();
+        let new = || invalidated.new_load_record(random as u32, rule.options.lag_ms, unix_time);
         let load = self.load_records_mut(key).get_or_add(name, rule, new, now)?;
         invalidated.apply_missed_invalidations(load, db, key.bytes, rule.effective_times());
         Some(load)
@@ -193,14 +192,13 @@ impl<'s> Keyspace<'s> {
     /// Whether an entry is past both its TTL and its rule's `STALE` period.
     #[cold]
     pub(super) fn is_past_stale_period(&self, entry: EntryRef<'_>) -> bool {
-        removal_time_ms(self.options.rules, self.command_context.db, entry)
-            .is_some_and(|end_ms| end_ms <= self.now_ms())
+        removal_time(self.options.rules, self.command_context.db, entry).is_some_and(|end| end <= self.now())
     }
 
     /// Whether the key is past its TTL, but still within its rule's `STALE` period.
     #[cold]
     pub(super) fn is_stale(&self, key: &Key<'_>) -> bool {
-        let is_late = |entry: EntryRef<'_>| entry.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= self.now_ms());
+        let is_late = |entry: EntryRef<'_>| entry.deadline().is_some_and(|deadline| deadline <= self.now());
         self.is_shielding()
             && self.peek_including_expired(key).is_some_and(|entry| is_late(entry) && !self.is_past_stale_period(entry))
     }
@@ -211,7 +209,7 @@ impl<'s> Keyspace<'s> {
     pub fn note_existence_shown(&mut self, key: &Key<'_>) -> bool {
         let Some(rule) = self.rule_of(key) else { return false };
         let now = self.wrapping_now();
-        let soon = self.key_state_at(key, rule, self.now_ms() + u64::from(EXISTENCE_SHOWN_GRACE_MS));
+        let soon = self.key_state_at(key, rule, self.now() + u64::from(EXISTENCE_SHOWN_GRACE_MS));
         let may_be_hidden = matches!(soon, Some(KeyState::Due | KeyState::InDoubt));
         if may_be_hidden && let Some(load) = self.load_record_or_insert(key, rule) {
             load.note_existence_shown(now);
@@ -230,11 +228,11 @@ impl<'s> Keyspace<'s> {
             // Other reads only await their turn, as under `LOADS`.
             _ => !can_get_lease,
         };
-        let stale_since_ms = self.deadline_ms(key).flatten();
-        let is_overdue = stale_since_ms.is_some_and(|since_ms| since_ms + u64::from(lease_ms) <= self.now_ms());
+        let stale_since = self.deadline(key).flatten();
+        let is_overdue = stale_since.is_some_and(|since| since + u64::from(lease_ms) <= self.now());
 
         if is_neglected && is_overdue {
-            rule.tally.symptoms.note_unreloaded_read(lease_ms, self.now_ms());
+            rule.tally.symptoms.note_unreloaded_read(lease_ms, self.now());
         }
     }
 
@@ -245,8 +243,7 @@ impl<'s> Keyspace<'s> {
     pub fn expire_unless_reloading(&mut self, key: &Key<'_>) {
         let Some(rule) = self.rule_of(key) else { return };
         let now = self.wrapping_now();
-        let stale_ms =
-            self.deadline_ms(key).flatten().map_or(0, |deadline_ms| self.now_ms().saturating_sub(deadline_ms));
+        let stale_ms = self.deadline(key).flatten().map_or(0, |deadline| self.now().ms_since(deadline));
         if stale_ms >= u64::from(rule.effective_times().lease_ms)
             && self
                 .load_record_mut(key)
@@ -271,19 +268,19 @@ impl<'s> Keyspace<'s> {
 
     /// Whether a protected key is missing, due or possibly outdated. `None`: its value is fresh or is not a string.
     fn key_state(&self, key: &Key<'_>, rule: &Rule) -> Option<KeyState> {
-        self.key_state_at(key, rule, self.now_ms())
+        self.key_state_at(key, rule, self.now())
     }
 
-    fn key_state_at(&self, key: &Key<'_>, rule: &Rule, at_ms: u64) -> Option<KeyState> {
+    fn key_state_at(&self, key: &Key<'_>, rule: &Rule, time: UnixTime) -> Option<KeyState> {
         let Some(entry) = self.peek(key) else { return Some(KeyState::Nothing) };
         entry.value().as_string()?;
         let marks = entry.marks();
-        let deadline_ms = entry.deadline_ms()?;
+        let deadline = entry.deadline()?;
         if marks.contains(Marks::IN_DOUBT) {
             return Some(KeyState::InDoubt);
         }
         let early_ms = if marks.is_empty() { rule.early_ms(key.hash) } else { 0 };
-        (deadline_ms.saturating_sub(at_ms) <= early_ms).then_some(KeyState::Due)
+        (deadline.ms_since(time) <= early_ms).then_some(KeyState::Due)
     }
 
     /// Decides the reply to a read of a protected key. Returns `None` if the normal reply applies.
@@ -476,7 +473,7 @@ impl<'s> Keyspace<'s> {
         let fill =
             self.load_record_or_insert(key, rule).map(|load| load.record_set(is_same, times, now)).unwrap_or_default();
         self.end_successful_load(rule, fill);
-        rule.tally.symptoms.note_set(key.hash, self.now_ms());
+        rule.tally.symptoms.note_set(key.hash, self.now());
 
         if writer == WriterKind::Script || is_lock {
             return Some(ShieldedTtl { ttl, marks: Marks::NEVER_DUE });
@@ -502,14 +499,13 @@ impl<'s> Keyspace<'s> {
     /// its TTL is shortened. Otherwise the TTL stays. A TTL too short for an early refresh gets
     /// `Marks::TTL_TOO_SHORT_FOR_EARLY`.
     fn shielded_ttl(&self, rule: &Rule, key: &Key<'_>, ttl: Ttl, doubt_ms: u32) -> ShieldedTtl {
-        let deadline_ms = if ttl == Ttl::Keep { self.deadline_ms(key).flatten() } else { ttl.deadline_ms() };
+        let deadline = if ttl == Ttl::Keep { self.deadline(key).flatten() } else { ttl.deadline() };
         if doubt_ms > 0 {
             rule.tally.count_doubtful_value();
-            let end_ms = self.now_ms() + rule.effective_times().doubtful_value_ttl_ms(doubt_ms);
-            return ShieldedTtl { ttl: Ttl::At(end_ms.min(deadline_ms.unwrap_or(end_ms))), marks: Marks::IN_DOUBT };
+            let end = self.now() + rule.effective_times().doubtful_value_ttl_ms(doubt_ms);
+            return ShieldedTtl { ttl: Ttl::At(end.min(deadline.unwrap_or(end))), marks: Marks::IN_DOUBT };
         }
-        let is_brief = deadline_ms
-            .is_some_and(|deadline_ms| deadline_ms < self.now_ms() + rule.options.early_refresh_ttl_ms_min());
+        let is_brief = deadline.is_some_and(|deadline| deadline < self.now() + rule.options.early_refresh_ttl_ms_min());
         ShieldedTtl { ttl, marks: if is_brief { Marks::TTL_TOO_SHORT_FOR_EARLY } else { Marks::empty() } }
     }
 
@@ -532,9 +528,9 @@ impl<'s> Keyspace<'s> {
         }
 
         let ShieldedTtl { ttl, marks } = self.shielded_ttl(rule, key, Ttl::Keep, doubt_ms);
-        self.set_deadline(key, ttl.deadline_ms());
+        self.set_deadline(key, ttl.deadline());
         self.set_marks(key, marks);
-        let deadline = ttl.deadline_ms().unwrap_or(0).to_string();
+        let deadline = ttl.deadline().unwrap_or(UnixTime::ZERO).to_string();
         self.append_standalone_effect(key.slot, &[b"PEXPIREAT", key.bytes, deadline.as_bytes()]);
     }
 
@@ -557,23 +553,23 @@ impl<'s> Keyspace<'s> {
 
     /// Call before EXPIRE gives a key a deadline. If that is its first, and too near for an early refresh, flags the key
     /// as SET would. Otherwise each new value would be due at once.
-    pub fn flag_short_first_ttl(&mut self, key: &Key<'_>, deadline_ms: u64) {
+    pub fn flag_short_first_ttl(&mut self, key: &Key<'_>, deadline: UnixTime) {
         if let Some((rule, entry)) = self.rule_of(key).zip(self.peek(key))
-            && entry.deadline_ms().is_none()
+            && entry.deadline().is_none()
         {
-            entry.set_marks(entry.marks() | self.shielded_ttl(rule, key, Ttl::At(deadline_ms), 0).marks);
+            entry.set_marks(entry.marks() | self.shielded_ttl(rule, key, Ttl::At(deadline), 0).marks);
         }
     }
 
-    /// Returns the deadline to set when a client asks for `wanted_ms`. The TTL of a possibly outdated value cannot be
+    /// Returns the deadline to set when a client asks for `wanted`. The TTL of a possibly outdated value cannot be
     /// extended.
-    pub fn allowed_deadline_ms(&self, key: &Key<'_>, wanted_ms: Option<u64>) -> Option<u64> {
+    pub fn allowed_deadline(&self, key: &Key<'_>, wanted: Option<UnixTime>) -> Option<UnixTime> {
         if !self.is_shielding() {
-            return wanted_ms;
+            return wanted;
         }
         let entry = self.peek(key).filter(|entry| entry.marks().contains(Marks::IN_DOUBT));
-        let Some(end_ms) = entry.and_then(EntryRef::deadline_ms) else { return wanted_ms };
-        Some(wanted_ms.map_or(end_ms, |wanted_ms| wanted_ms.min(end_ms)))
+        let Some(end) = entry.and_then(EntryRef::deadline) else { return wanted };
+        Some(wanted.map_or(end, |wanted| wanted.min(end)))
     }
 
     /// Records that a client deletes a key, whether it exists or not: another client may be loading it.
@@ -746,23 +742,23 @@ impl<'s> Keyspace<'s> {
 impl Store {
     /// Treats all keys as just changed, because a starting node does not know which ones really were. This matters for
     /// rules with `LAG`, whose origin may still return the stale value after a change.
-    pub fn treat_all_keys_as_changed(&self, now_ms: u64) {
-        (0..crate::DATABASES).for_each(|db| self.invalidated.add(db, b"", now_ms));
+    pub fn treat_all_keys_as_changed(&self, now: UnixTime) {
+        (0..crate::DATABASES).for_each(|db| self.invalidated.add(db, b"", now));
     }
 }
 
-/// When an entry is removed (Unix time in ms): at its deadline, or `STALE` later. `None`: never.
-pub(crate) fn removal_time_ms(rules: Option<&Rules>, db: usize, entry: EntryRef<'_>) -> Option<u64> {
-    let deadline_ms = entry.deadline_ms()?;
+/// When an entry is removed: at its deadline, or `STALE` later. `None`: never.
+pub(crate) fn removal_time(rules: Option<&Rules>, db: usize, entry: EntryRef<'_>) -> Option<UnixTime> {
+    let deadline = entry.deadline()?;
     let may_be_stale =
         !entry.marks().intersects(Marks::NEVER_DUE | Marks::IN_DOUBT) && entry.value().as_string().is_some();
     let rule = rules.filter(|_| may_be_stale).and_then(|rules| rules.protecting_rule(db, entry.key()));
-    Some(deadline_ms.saturating_add(rule.map_or(0, |rule| rule.options.stale_ms.into())))
+    Some(deadline.saturating_add(rule.map_or(0, |rule| rule.options.stale_ms.into())))
 }
 
-/// When an entry becomes due (Unix time in ms). `None`: not before its deadline. The result lies within the rules'
+/// When an entry becomes due. `None`: not before its deadline. The result lies within the rules'
 /// `due_window_ms` of the deadline, although a value in doubt may be due earlier.
-pub(crate) fn due_time_ms(rules: &Rules, db: usize, entry: EntryRef<'_>, key_hash: u64) -> Option<u64> {
+pub(crate) fn due_time(rules: &Rules, db: usize, entry: EntryRef<'_>, key_hash: u64) -> Option<UnixTime> {
     entry.value().as_string()?;
     let rule = rules.protecting_rule(db, entry.key())?;
 
@@ -773,5 +769,5 @@ pub(crate) fn due_time_ms(rules: &Rules, db: usize, entry: EntryRef<'_>, key_has
         marks if marks.is_empty() => rule.early_ms(key_hash),
         _ => 0,
     };
-    entry.deadline_ms().filter(|_| early_ms > 0)?.checked_sub(early_ms)
+    entry.deadline().filter(|_| early_ms > 0)?.checked_sub(early_ms)
 }

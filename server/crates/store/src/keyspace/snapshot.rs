@@ -13,6 +13,8 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use rondache_protocol::time::UnixTime;
+
 use crate::{
     DATABASES, SHARDS, Store,
     entry::EntryBox,
@@ -33,7 +35,7 @@ const BYTES_PER_STEP: usize = 32 * 1024;
 pub struct Snapshot<'s> {
     store: &'s Store,
     shard: usize,
-    format_and_time: (Format, u64),
+    format_and_time: (Format, UnixTime),
     /// Whether the last step has ended inside of a large collection.
     is_inside_value: bool,
     /// The number of keys in each database, expired ones included.
@@ -59,7 +61,7 @@ impl<'s> Keyspace<'s> {
         wanted: impl Fn(u16) -> bool,
     ) -> Snapshot<'s> {
         let store = self.store();
-        let format_and_time = (format, self.now_ms());
+        let format_and_time = (format, self.now());
         let mut snapshot = Snapshot {
             store,
             shard: 0,
@@ -314,7 +316,7 @@ mod tests {
         let store = Store::new(1);
         let mut rng = fastrand::Rng::with_seed(7);
         let mut content = ValuesByDbAndKey::new();
-        let mut ks = Keyspace::new(&store, &NoObserver, CommandContext::background_at(1));
+        let mut ks = Keyspace::new(&store, &NoObserver, CommandContext::background_at(UnixTime::from_ms(1)));
         for _ in 0..2 {
             (0..10_000).for_each(|_| write_at_random(&mut ks, &mut rng, &mut content));
             let wanted = content.clone();
@@ -345,7 +347,7 @@ mod tests {
     #[test]
     fn swapped_databases_end_the_snapshot() {
         let store = Store::new(1);
-        let mut ks = Keyspace::new(&store, &NoObserver, CommandContext::background_at(1));
+        let mut ks = Keyspace::new(&store, &NoObserver, CommandContext::background_at(UnixTime::from_ms(1)));
         let mut snapshot = ks.begin_snapshot(Format::Redis, usize::MAX, |_| true);
         ks.swap_databases(0, 1);
         ks.release();

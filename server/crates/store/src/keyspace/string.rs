@@ -47,8 +47,8 @@ impl Keyspace<'_> {
     }
 
     fn insert_string(&mut self, key: &Key<'_>, value: &[u8], ttl: Ttl) {
-        let deadline_ms = if let Ttl::At(deadline_ms) = ttl { Some(deadline_ms) } else { None };
-        let entry = EntryBox::new(key.bytes, Payload::Bytes(value), deadline_ms, self.initial_access_bits());
+        let deadline = if let Ttl::At(deadline) = ttl { Some(deadline) } else { None };
+        let entry = EntryBox::new(key.bytes, Payload::Bytes(value), deadline, self.initial_access_bits());
         self.insert(key, entry);
     }
 
@@ -57,41 +57,41 @@ impl Keyspace<'_> {
         let db = self.db_mut(key);
         let mut entry = db.table.entry_mut(place);
         let view = entry.as_ref();
-        let old_deadline_ms = view.deadline_ms();
+        let old_deadline = view.deadline();
         let access = view.access_clock();
 
         let marks = if ttl == Ttl::Keep { view.marks() } else { Marks::empty() };
-        let deadline_ms = match ttl {
+        let deadline = match ttl {
             Ttl::Clear => None,
-            Ttl::Keep => old_deadline_ms,
-            Ttl::At(deadline_ms) => Some(deadline_ms),
+            Ttl::Keep => old_deadline,
+            Ttl::At(deadline) => Some(deadline),
         };
 
-        if old_deadline_ms.is_some() == deadline_ms.is_some()
+        if old_deadline.is_some() == deadline.is_some()
             && entry.resize_embedded(value.len())
-            && entry.set_deadline_in_place(deadline_ms)
+            && entry.set_deadline_in_place(deadline)
         {
             entry.mark_overwritten(marks);
             if let Some(bytes) = entry.embedded_mut() {
                 bytes.copy_from_slice(value);
             }
-            if old_deadline_ms != deadline_ms {
-                db.track_deadline_change(old_deadline_ms, deadline_ms);
+            if old_deadline != deadline {
+                db.track_deadline_change(old_deadline, deadline);
             }
             return;
         }
 
-        if old_deadline_ms.is_some() == deadline_ms.is_some()
+        if old_deadline.is_some() == deadline.is_some()
             && entry.overwrite(value)
-            && entry.set_deadline_in_place(deadline_ms)
+            && entry.set_deadline_in_place(deadline)
         {
             entry.mark_overwritten(marks);
-            db.track_deadline_change(old_deadline_ms, deadline_ms);
+            db.track_deadline_change(old_deadline, deadline);
             return;
         }
 
-        db.track_deadline_change(old_deadline_ms, deadline_ms);
-        let entry = EntryBox::new(key.bytes, Payload::Bytes(value), deadline_ms, access).with_marks(marks);
+        db.track_deadline_change(old_deadline, deadline);
+        let entry = EntryBox::new(key.bytes, Payload::Bytes(value), deadline, access).with_marks(marks);
         let old = db.table.replace(place, entry);
         db.forget_field_deadlines(key.bytes);
         self.free_replaced_entry(key, place, old);
@@ -123,6 +123,8 @@ impl Keyspace<'_> {
 
 #[cfg(test)]
 mod tests {
+    use rondache_protocol::time::UnixTime;
+
     use super::*;
     use crate::{
         Store,
@@ -130,7 +132,8 @@ mod tests {
         observer::NoObserver,
     };
 
-    const COMMAND_CONTEXT: CommandContext = CommandContext { touch: true, ..CommandContext::background_at(1_000_000) };
+    const COMMAND_CONTEXT: CommandContext =
+        CommandContext { touch: true, ..CommandContext::background_at(UnixTime::from_ms(1_000_000)) };
 
     /// Runs `test` with the shard of the key `k` locked.
     fn with_locked_key(test: impl FnOnce(&mut Keyspace<'_>, &Key<'_>)) {
@@ -149,12 +152,17 @@ mod tests {
     fn a_string_of_any_length_replaces_one_of_any_other() {
         with_locked_key(|keyspace, key| {
             for len in [0, 1, 15, 16, 17, 100, 500, 501, 5_000, 20_000, 40_000, 3] {
-                for ttl in [Ttl::Clear, Ttl::At(2_000_000), Ttl::Keep, Ttl::At(3_000_000)] {
+                for ttl in [
+                    Ttl::Clear,
+                    Ttl::At(UnixTime::from_ms(2_000_000)),
+                    Ttl::Keep,
+                    Ttl::At(UnixTime::from_ms(3_000_000)),
+                ] {
                     let value = vec![b'v'; len];
                     keyspace.put_string(key, &value, ttl);
                     assert_eq!(read(keyspace, key), value);
                 }
-                assert_eq!(keyspace.deadline_ms(key), Some(Some(3_000_000)));
+                assert_eq!(keyspace.deadline(key), Some(Some(UnixTime::from_ms(3_000_000))));
             }
         });
     }
@@ -173,7 +181,7 @@ mod tests {
     #[test]
     fn map_string_keeps_the_ttl() {
         with_locked_key(|keyspace, key| {
-            keyspace.put_string(key, b"9", Ttl::At(2_000_000));
+            keyspace.put_string(key, b"9", Ttl::At(UnixTime::from_ms(2_000_000)));
             for (old, new) in [("9", "10"), ("10", "a longer string than the block has room for")] {
                 let mapped = keyspace.update_string(key, |seen| {
                     assert_eq!(seen, Some(old.as_bytes()));
@@ -182,7 +190,7 @@ mod tests {
                 assert_eq!(mapped, Ok(()));
             }
             assert_eq!(read(keyspace, key), b"a longer string than the block has room for");
-            assert_eq!(keyspace.deadline_ms(key), Some(Some(2_000_000)));
+            assert_eq!(keyspace.deadline(key), Some(Some(UnixTime::from_ms(2_000_000))));
         });
     }
 
@@ -190,12 +198,12 @@ mod tests {
     fn a_string_of_any_length_is_changed_in_place() {
         with_locked_key(|keyspace, key| {
             for len in [1, 500, 2_500, 20_000] {
-                keyspace.put_string(key, &vec![b'v'; len], Ttl::At(2_000_000));
+                keyspace.put_string(key, &vec![b'v'; len], Ttl::At(UnixTime::from_ms(2_000_000)));
                 keyspace.string_bytes_mut(key).unwrap().unwrap()[len - 1] = b'w';
                 keyspace.resize_string(key, len + 1).unwrap();
                 let wanted = [&vec![b'v'; len - 1][..], b"w\0"].concat();
                 assert_eq!(read(keyspace, key), wanted);
-                assert_eq!(keyspace.deadline_ms(key), Some(Some(2_000_000)));
+                assert_eq!(keyspace.deadline(key), Some(Some(UnixTime::from_ms(2_000_000))));
             }
         });
     }
@@ -203,13 +211,13 @@ mod tests {
     #[test]
     fn map_string_treats_an_expired_key_as_missing() {
         with_locked_key(|keyspace, key| {
-            keyspace.put_string(key, b"9", Ttl::At(COMMAND_CONTEXT.now_ms));
+            keyspace.put_string(key, b"9", Ttl::At(COMMAND_CONTEXT.now));
             let mapped = keyspace.update_string(key, |seen| {
                 assert_eq!(seen, None);
                 Ok::<_, WrongType>("1")
             });
             assert_eq!(mapped, Ok(()));
-            assert_eq!(keyspace.deadline_ms(key), Some(None));
+            assert_eq!(keyspace.deadline(key), Some(None));
             assert_eq!(keyspace.counts.expired, 1);
         });
     }

@@ -1,5 +1,7 @@
 //! Decodes values of any type. As in Redis, duplicate members and scores that are not numbers are malformed.
 
+use rondache_protocol::time::UnixTime;
+
 use super::{Format, RestoredValue, input::Input, intset, kind, listpack, reader::Malformed, stream, ziplist, zipmap};
 use crate::{
     object::{CollectionType, Object},
@@ -19,7 +21,7 @@ const NODE_PLAIN: usize = 1;
 const NODE_PACKED: usize = 2;
 
 /// A time at which no field has expired.
-const BEFORE_ANY_DEADLINE_MS: u64 = 0;
+const BEFORE_ANY_DEADLINE: UnixTime = UnixTime::ZERO;
 
 /// Decodes a value with this type byte. `None`: it is an empty collection, which no key may have.
 pub(super) fn value<'i>(
@@ -158,18 +160,19 @@ impl Decoder<'_, '_> {
         let mut field = Vec::new();
         let mut value = Vec::new();
         let layout = (kind != kind::HASH).then_some(format);
-        let earliest_ms = if kind == kind::HASH_DEADLINES { self.input.read_time_ms()?.ok_or(Malformed)? } else { 1 };
+        let earliest =
+            if kind == kind::HASH_DEADLINES { self.input.read_time()?.ok_or(Malformed)? } else { UnixTime::from_ms(1) };
 
         for _ in 0..self.input.read_count()? {
             let relative_ms =
                 if layout == Some(Format::Redis) { self.input.read_number()?.checked_sub(1) } else { None };
             self.input.read_string_into(&mut field)?;
             self.input.read_string_into(&mut value)?;
-            let deadline_ms = match layout {
-                Some(Format::Valkey) => self.input.read_time_ms()?,
-                _ => relative_ms.map(|relative_ms| relative_ms.saturating_add(earliest_ms)),
+            let deadline = match layout {
+                Some(Format::Valkey) => self.input.read_time()?,
+                _ => relative_ms.map(|relative_ms| earliest.saturating_add(relative_ms)),
             };
-            add_field(&mut hash, (&field, &value), deadline_ms, self.limits)?;
+            add_field(&mut hash, (&field, &value), deadline, self.limits)?;
         }
 
         Ok(hash)
@@ -185,7 +188,7 @@ impl Decoder<'_, '_> {
     /// Decodes a hash from a listpack of (field, value, deadline) triples. A deadline of 0 means none.
     fn packed_hash_with_deadlines(&mut self, kind: u8) -> Result<Hash, Malformed> {
         if kind == kind::HASH_DEADLINES_LISTPACK {
-            self.input.read_time_ms()?;
+            self.input.read_time()?;
         }
 
         let packed = self.input.read_string()?;
@@ -197,7 +200,7 @@ impl Decoder<'_, '_> {
             let value = items.next_required()?;
             let deadline_ms = u64::try_from(items.next_integer()?).map_err(|_| Malformed)?;
             let pair = (field.as_bytes(&mut field_digits), value.as_bytes(&mut value_digits));
-            add_field(&mut hash, pair, Some(deadline_ms).filter(|ms| *ms > 0), self.limits)?;
+            add_field(&mut hash, pair, (deadline_ms > 0).then_some(UnixTime::from_ms(deadline_ms)), self.limits)?;
         }
         Ok(hash)
     }
@@ -206,18 +209,14 @@ impl Decoder<'_, '_> {
 fn add_field(
     hash: &mut Hash,
     (field, value): (&[u8], &[u8]),
-    deadline_ms: Option<u64>,
+    deadline: Option<UnixTime>,
     limits: &EncodingLimits,
 ) -> Result<(), Malformed> {
-    if !hash.insert(field, value, BEFORE_ANY_DEADLINE_MS, limits) {
+    if !hash.insert(field, value, BEFORE_ANY_DEADLINE, limits) {
         return Err(Malformed);
     }
-    if let Some(deadline_ms) = deadline_ms {
-        hash.set_deadline(
-            field,
-            deadline_ms.clamp(BEFORE_ANY_DEADLINE_MS + 1, i64::MAX as u64),
-            BEFORE_ANY_DEADLINE_MS,
-        );
+    if let Some(deadline) = deadline {
+        hash.set_deadline(field, deadline.clamp(BEFORE_ANY_DEADLINE + 1, UnixTime::SIGNED_MAX), BEFORE_ANY_DEADLINE);
     }
     Ok(())
 }

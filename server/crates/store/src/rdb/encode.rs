@@ -1,5 +1,7 @@
 //! Encodes values.
 
+use rondache_protocol::time::UnixTime;
+
 use super::{Format, VERSION, VERSION_OF_PLAIN_TYPES, kind};
 use crate::{
     entry::Value,
@@ -20,7 +22,7 @@ pub(super) fn value(
     key: Option<&[u8]>,
     value: Value<'_>,
     format: Format,
-    now_ms: u64,
+    now: UnixTime,
 ) -> Option<u16> {
     match value {
         Value::String(bytes) => {
@@ -32,7 +34,7 @@ pub(super) fn value(
                 bytes.append_to(out);
             }
         }
-        Value::Flat(flat) => return self::value(out, key, Value::Object(&flat.to_object()), format, now_ms),
+        Value::Flat(flat) => return self::value(out, key, Value::Object(&flat.to_object()), format, now),
         Value::Object(Object::List(list)) => {
             type_and_key(out, kind::LIST, key);
             len(out, list.len());
@@ -48,7 +50,7 @@ pub(super) fn value(
             len(out, zset.len());
             zset.iter().for_each(|(member, score)| member_and_score(out, member, score));
         }
-        Value::Object(Object::Hash(hash)) => return self::hash(out, key, hash, format, now_ms),
+        Value::Object(Object::Hash(hash)) => return self::hash(out, key, hash, format, now),
         Value::Object(Object::Stream(stream)) => {
             type_and_key(out, kind::STREAM_3, key);
             super::stream::encode(out, stream);
@@ -60,7 +62,9 @@ pub(super) fn value(
 
 /// As [`value`] for a replica: with expired fields, and with the members of a sorted set in their stored order.
 pub(super) fn value_for_replica(out: &mut Vec<u8>, value: Value<'_>) -> Option<u16> {
-    let Value::Object(Object::ZSet(zset)) = value else { return self::value(out, None, value, Format::Valkey, 0) };
+    let Value::Object(Object::ZSet(zset)) = value else {
+        return self::value(out, None, value, Format::Valkey, UnixTime::ZERO);
+    };
     type_and_key(out, kind::ZSET, None);
     len(out, zset.len());
     zset.iter_stored_from(0).for_each(|(member, score)| member_and_score(out, member, score));
@@ -76,7 +80,7 @@ pub(super) fn collection_piece(
     format: Format,
     from: usize,
 ) -> Option<usize> {
-    let earliest = Hash::from_object(object).and_then(Hash::earliest_deadline).map(|earliest_ms| (format, earliest_ms));
+    let earliest = Hash::from_object(object).and_then(Hash::earliest_deadline).map(|earliest| (format, earliest));
 
     if from == 0 {
         match object {
@@ -117,11 +121,11 @@ fn type_and_key(out: &mut Vec<u8>, kind: u8, key: Option<&[u8]>) {
     key.into_iter().for_each(|key| byte_string(out, key));
 }
 
-fn hash(out: &mut Vec<u8>, key: Option<&[u8]>, hash: &Hash, format: Format, now_ms: u64) -> Option<u16> {
-    let is_live = |deadline_ms: Option<u64>| deadline_ms.is_none_or(|deadline_ms| deadline_ms > now_ms);
-    let live = || hash.iter_with_deadlines().filter(|(.., deadline_ms)| is_live(*deadline_ms));
+fn hash(out: &mut Vec<u8>, key: Option<&[u8]>, hash: &Hash, format: Format, now: UnixTime) -> Option<u16> {
+    let is_live = |deadline: Option<UnixTime>| deadline.is_none_or(|deadline| deadline > now);
+    let live = || hash.iter_with_deadlines().filter(|(.., deadline)| is_live(*deadline));
     let count = Some(live().count()).filter(|count| *count > 0)?;
-    let earliest = live().filter_map(|(.., deadline_ms)| deadline_ms).min().map(|earliest_ms| (format, earliest_ms));
+    let earliest = live().filter_map(|(.., deadline)| deadline).min().map(|earliest| (format, earliest));
     hash_header(out, key, earliest);
     len(out, count);
     live().for_each(|next| hash_field(out, next, earliest));
@@ -129,32 +133,32 @@ fn hash(out: &mut Vec<u8>, key: Option<&[u8]>, hash: &Hash, format: Format, now_
 }
 
 /// Appends a hash's header. `earliest` holds the format and the earliest field deadline, if any field has one.
-fn hash_header(out: &mut Vec<u8>, key: Option<&[u8]>, earliest: Option<(Format, u64)>) {
+fn hash_header(out: &mut Vec<u8>, key: Option<&[u8]>, earliest: Option<(Format, UnixTime)>) {
     match earliest {
         None => type_and_key(out, kind::HASH, key),
         Some((Format::Valkey, _)) => type_and_key(out, kind::VALKEY_HASH_DEADLINES, key),
-        Some((Format::Redis, earliest_ms)) => {
+        Some((Format::Redis, earliest)) => {
             type_and_key(out, kind::HASH_DEADLINES, key);
-            out.extend_from_slice(&earliest_ms.to_le_bytes());
+            out.extend_from_slice(&earliest.to_le_bytes());
         }
     }
 }
 
 fn hash_field(
     out: &mut Vec<u8>,
-    (field, value, deadline_ms): (&[u8], &[u8], Option<u64>),
-    earliest: Option<(Format, u64)>,
+    (field, value, deadline): (&[u8], &[u8], Option<UnixTime>),
+    earliest: Option<(Format, UnixTime)>,
 ) {
-    if let Some((Format::Redis, earliest_ms)) = earliest {
-        number(out, deadline_ms.map_or(0, |deadline_ms| deadline_ms - earliest_ms + 1));
+    if let Some((Format::Redis, earliest)) = earliest {
+        number(out, deadline.map_or(0, |deadline| deadline - earliest + 1));
     }
 
     byte_string(out, field);
     byte_string(out, value);
 
     if let Some((Format::Valkey, _)) = earliest {
-        let deadline_ms = deadline_ms.map_or(NO_DEADLINE, |ms| i64::try_from(ms).unwrap_or(i64::MAX));
-        out.extend_from_slice(&deadline_ms.to_le_bytes());
+        let deadline = deadline.map_or(NO_DEADLINE, |deadline| i64::try_from(deadline.as_ms()).unwrap_or(i64::MAX));
+        out.extend_from_slice(&deadline.to_le_bytes());
     }
 }
 

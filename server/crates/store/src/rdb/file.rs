@@ -9,6 +9,8 @@
 
 use std::io::{self, Read, Write};
 
+use rondache_protocol::time::UnixTime;
+
 use super::{Format, RestoredValue, VERSION, decode, encode, input::Input, kind, reader::Malformed};
 use crate::{
     entry::{EntryRef, Value},
@@ -61,8 +63,8 @@ pub enum Record<'a> {
         db: usize,
         /// The key's name.
         key: &'a [u8],
-        /// When the key expires (Unix time in ms).
-        deadline_ms: Option<u64>,
+        /// When the key expires.
+        deadline: Option<UnixTime>,
         /// The key's value.
         value: RestoredValue<'a>,
     },
@@ -195,11 +197,13 @@ impl FileReader<'_> {
     ) -> Result<ReadOutcome<'_>, FileErrorKind> {
         self.is_in_key = false;
         let input = &mut self.input;
-        let mut deadline_ms = None;
+        let mut deadline = None;
         let first = loop {
             match input.read_byte()? {
-                opcode::DEADLINE_MS => deadline_ms = Some(input.read_time_ms()?.unwrap_or(0)),
-                opcode::DEADLINE_S => deadline_ms = Some(u64::from(u32::from_le_bytes(input.read_array()?)) * 1000),
+                opcode::DEADLINE_MS => deadline = Some(input.read_time()?.unwrap_or(UnixTime::ZERO)),
+                opcode::DEADLINE_S => {
+                    deadline = Some(UnixTime::from_ms(u64::from(u32::from_le_bytes(input.read_array()?)) * 1000))
+                }
                 opcode::IDLE => input.skip_numbers(1)?,
                 opcode::FREQUENCY => _ = input.read_byte()?,
                 opcode::SLOT_INFO => input.skip_numbers(3)?,
@@ -239,7 +243,7 @@ impl FileReader<'_> {
                     kind::MODULE => Record::Module { name: skip_module(input)?, key: Some(&self.key) },
                     _ if !super::supports_type(format, kind) => return Err(FileErrorKind::Type(kind)),
                     _ => match decode::value(input, kind, format, limits)? {
-                        Some(value) => Record::Key { db: self.db, key: &self.key, deadline_ms, value },
+                        Some(value) => Record::Key { db: self.db, key: &self.key, deadline, value },
                         None => return Ok(ReadOutcome::Nothing),
                     },
                 }
@@ -308,12 +312,19 @@ impl RecordBuffer {
 
     /// Appends a key. `how` is the format and the present time. Hash fields that have expired by then are left out, and
     /// a hash without any other fields is not appended at all.
-    pub fn push_key(&mut self, db: usize, key: &[u8], deadline_ms: Option<u64>, value: Value<'_>, how: (Format, u64)) {
+    pub fn push_key(
+        &mut self,
+        db: usize,
+        key: &[u8],
+        deadline: Option<UnixTime>,
+        value: Value<'_>,
+        how: (Format, UnixTime),
+    ) {
         self.select_db(db);
         let len = self.bytes.len();
-        let (format, now_ms) = how;
-        self.push_deadline(deadline_ms);
-        match encode::value(&mut self.bytes, Some(key), value, format, now_ms) {
+        let (format, now) = how;
+        self.push_deadline(deadline);
+        match encode::value(&mut self.bytes, Some(key), value, format, now) {
             Some(_) => self.keys += 1,
             None => self.bytes.truncate(len),
         }
@@ -331,7 +342,7 @@ impl RecordBuffer {
         let Value::Object(object) = entry.value() else { return None };
         if from == 0 {
             self.select_db(db);
-            self.push_deadline(entry.deadline_ms());
+            self.push_deadline(entry.deadline());
             self.keys += 1;
         }
         encode::collection_piece(&mut self.bytes, entry.key(), object, format, from)
@@ -343,10 +354,10 @@ impl RecordBuffer {
         self.keys += other.keys;
     }
 
-    fn push_deadline(&mut self, deadline_ms: Option<u64>) {
-        if let Some(deadline_ms) = deadline_ms {
+    fn push_deadline(&mut self, deadline: Option<UnixTime>) {
+        if let Some(deadline) = deadline {
             self.bytes.push(opcode::DEADLINE_MS);
-            self.bytes.extend_from_slice(&deadline_ms.min(i64::MAX as u64).to_le_bytes());
+            self.bytes.extend_from_slice(&deadline.min(UnixTime::SIGNED_MAX).to_le_bytes());
         }
     }
 
@@ -426,13 +437,19 @@ mod tests {
     fn example_rdb_file(format: Format) -> Vec<u8> {
         let mut records = RecordBuffer::default();
         let mut hash = Hash::default();
-        hash.insert(b"f", b"v", 0, &EncodingLimits::default());
-        hash.insert(b"g", b"w", 0, &EncodingLimits::default());
-        hash.set_deadline(b"f", 7000, 0);
+        hash.insert(b"f", b"v", UnixTime::ZERO, &EncodingLimits::default());
+        hash.insert(b"g", b"w", UnixTime::ZERO, &EncodingLimits::default());
+        hash.set_deadline(b"f", UnixTime::from_ms(7000), UnixTime::ZERO);
         records.push_aux("a", b"b");
         records.push_library(b"#!lua");
-        records.push_key(0, b"text", Some(5000), Value::String(StringRef::Whole(&[b'x'; 70])), (format, 1));
-        records.push_key(9, b"hash", None, Value::Object(&hash.into_object()), (format, 1));
+        records.push_key(
+            0,
+            b"text",
+            Some(UnixTime::from_ms(5000)),
+            Value::String(StringRef::Whole(&[b'x'; 70])),
+            (format, UnixTime::from_ms(1)),
+        );
+        records.push_key(9, b"hash", None, Value::Object(&hash.into_object()), (format, UnixTime::from_ms(1)));
         let mut writer = Writer::begin(Vec::new(), Some(format)).unwrap();
         writer.write(&mut records).unwrap();
         writer.finish().unwrap()
@@ -442,8 +459,8 @@ mod tests {
         let mut seen = Vec::new();
         read(&mut source, &EncodingLimits::default(), |record| {
             seen.push(match record {
-                Record::Key { db, key, deadline_ms, value } => {
-                    format!("{db} {} {deadline_ms:?} {}", quote_key(key), value.digest(0))
+                Record::Key { db, key, deadline, value } => {
+                    format!("{db} {} {deadline:?} {}", quote_key(key), value.digest(UnixTime::ZERO))
                 }
                 other => format!("{other:?}"),
             });

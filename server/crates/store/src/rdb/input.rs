@@ -5,6 +5,8 @@ use std::{
     io::{self, Read},
 };
 
+use rondache_protocol::time::UnixTime;
+
 use super::{lzf, reader::Malformed};
 use crate::util::crc64;
 
@@ -128,8 +130,8 @@ impl<'a> Input<'a> {
     }
 
     /// Reads a Unix time in ms. Returns `None` if it is negative.
-    pub(super) fn read_time_ms(&mut self) -> Result<Option<u64>, Malformed> {
-        Ok(u64::try_from(i64::from_le_bytes(self.read_array()?)).ok())
+    pub(super) fn read_time(&mut self) -> Result<Option<UnixTime>, Malformed> {
+        Ok(u64::try_from(i64::from_le_bytes(self.read_array()?)).ok().map(UnixTime::from_ms))
     }
 
     /// Reads an element count. The count is untrusted, so do not preallocate memory for it.

@@ -26,6 +26,7 @@ use std::borrow::Cow;
 
 pub use rondache_common::errors::RestoreError;
 pub use rondache_common::options::{Format, RestoreChecks};
+use rondache_protocol::time::UnixTime;
 
 use self::input::Input;
 use crate::{entry::Value, object::Object, string::StringRef, types::limits::EncodingLimits, util::crc64};
@@ -109,15 +110,15 @@ impl RestoredValue<'_> {
     }
 }
 
-/// Encodes a value as a DUMP payload. Leaves out fields that have expired by `now_ms`. `None` if nothing remains.
-pub fn dump(value: Value<'_>, now_ms: u64) -> Option<Vec<u8>> {
-    encode_payload(value, Format::Valkey, VERSION, now_ms)
+/// Encodes a value as a DUMP payload. Leaves out fields that have expired by `now`. `None` if nothing remains.
+pub fn dump(value: Value<'_>, now: UnixTime) -> Option<Vec<u8>> {
+    encode_payload(value, Format::Valkey, VERSION, now)
 }
 
 /// As [`dump`], for RESTORE on another server. Uses that server's format, and labels the payload with the oldest RDB
 /// version that supports the value's type, but at least with that of Redis 5.
-pub fn dump_in_format(format: Format, value: Value<'_>, now_ms: u64) -> Option<Vec<u8>> {
-    encode_payload(value, format, VERSION_OF_PLAIN_TYPES, now_ms)
+pub fn dump_in_format(format: Format, value: Value<'_>, now: UnixTime) -> Option<Vec<u8>> {
+    encode_payload(value, format, VERSION_OF_PLAIN_TYPES, now)
 }
 
 /// As [`dump`], but keeps expired fields and the stored order, so that a cursor of SSCAN, HSCAN or ZSCAN stays valid on
@@ -129,9 +130,9 @@ pub(crate) fn dump_for_replica(value: Value<'_>) -> Option<Vec<u8>> {
     Some(payload)
 }
 
-fn encode_payload(value: Value<'_>, format: Format, version_min: u16, now_ms: u64) -> Option<Vec<u8>> {
+fn encode_payload(value: Value<'_>, format: Format, version_min: u16, now: UnixTime) -> Option<Vec<u8>> {
     let mut payload = Vec::new();
-    let version = encode::value(&mut payload, None, value, format, now_ms)?;
+    let version = encode::value(&mut payload, None, value, format, now)?;
     append_footer(&mut payload, version.max(version_min));
     Some(payload)
 }

@@ -16,6 +16,8 @@
 
 use std::collections::BTreeMap;
 
+use rondache_protocol::time::UnixTime;
+
 use super::{
     encode,
     input::Input,
@@ -105,16 +107,16 @@ fn encode_group(out: &mut Vec<u8>, group: &Group) {
     encode::len(out, group.pending_len());
     for (id, pending) in group.pending_from(Id::MIN) {
         out.extend_from_slice(&id_bytes(id));
-        out.extend_from_slice(&pending.delivered_ms.to_le_bytes());
+        out.extend_from_slice(&pending.delivered_at.to_le_bytes());
         encode::number(out, pending.deliveries);
     }
 
     encode::len(out, group.consumers_len());
     for consumer in group.consumers() {
         encode::byte_string(out, consumer.name());
-        out.extend_from_slice(&consumer.seen_ms.to_le_bytes());
-        let active_ms = consumer.active_ms.map_or(NEVER_ACTIVE, |active_ms| active_ms as i64);
-        out.extend_from_slice(&active_ms.to_le_bytes());
+        out.extend_from_slice(&consumer.seen_at.to_le_bytes());
+        let active_at = consumer.active_at.map_or(NEVER_ACTIVE, |active_at| active_at.as_ms() as i64);
+        out.extend_from_slice(&active_at.to_le_bytes());
         encode::len(out, consumer.pending_len());
         consumer.pending_from(Id::MIN).for_each(|id| out.extend_from_slice(&id_bytes(id)));
     }
@@ -251,30 +253,30 @@ fn decode_group(input: &mut Input<'_>, kind: u8, stream: &Stream) -> Result<Grou
     let mut pending = BTreeMap::new();
     for _ in 0..input.read_count()? {
         let id = id_from_bytes(input.read_array()?);
-        let delivered_ms = decode_time_ms(input)?;
+        let delivered_at = decode_time(input)?;
         let deliveries = input.read_number()?;
-        if pending.insert(id, (delivered_ms, deliveries)).is_some() {
+        if pending.insert(id, (delivered_at, deliveries)).is_some() {
             return Err(Malformed);
         }
     }
 
     for _ in 0..input.read_count()? {
         let name = input.read_string()?.into_owned();
-        let seen_ms = decode_time_ms(input)?;
-        let active_ms = match kind {
-            kind::STREAM_3.. => input.read_time_ms()?,
-            _ => Some(seen_ms),
+        let seen_at = decode_time(input)?;
+        let active_at = match kind {
+            kind::STREAM_3.. => input.read_time()?,
+            _ => Some(seen_at),
         };
 
-        let consumer = group.create_consumer(&name, seen_ms).ok_or(Malformed)?;
+        let consumer = group.create_consumer(&name, seen_at).ok_or(Malformed)?;
         if let Some(created) = group.consumer_mut(consumer) {
-            created.active_ms = active_ms;
+            created.active_at = active_at;
         }
 
         for _ in 0..input.read_count()? {
             let id = id_from_bytes(input.read_array()?);
-            let (delivered_ms, deliveries) = pending.remove(&id).ok_or(Malformed)?;
-            group.assign_pending(id, PendingEntry { consumer, delivered_ms, deliveries });
+            let (delivered_at, deliveries) = pending.remove(&id).ok_or(Malformed)?;
+            group.assign_pending(id, PendingEntry { consumer, delivered_at, deliveries });
         }
     }
 
@@ -282,9 +284,9 @@ fn decode_group(input: &mut Input<'_>, kind: u8, stream: &Stream) -> Result<Grou
     // claim them.
     for _ in 0..if kind >= kind::STREAM_5 { input.read_count()? } else { 0 } {
         let id = id_from_bytes(input.read_array()?);
-        let (delivered_ms, deliveries) = pending.remove(&id).ok_or(Malformed)?;
-        let (consumer, _) = group.find_or_add_consumer(b"", 0);
-        group.assign_pending(id, PendingEntry { consumer, delivered_ms, deliveries });
+        let (delivered_at, deliveries) = pending.remove(&id).ok_or(Malformed)?;
+        let (consumer, _) = group.find_or_add_consumer(b"", UnixTime::ZERO);
+        group.assign_pending(id, PendingEntry { consumer, delivered_at, deliveries });
     }
 
     if pending.is_empty() { Ok(group) } else { Err(Malformed) }
@@ -300,6 +302,6 @@ fn id_from_bytes(bytes: [u8; size_of::<Id>()]) -> Id {
 }
 
 /// A Unix time in ms. One before 1970 counts as 0.
-fn decode_time_ms(input: &mut Input<'_>) -> Result<u64, Malformed> {
-    Ok(input.read_time_ms()?.unwrap_or(0))
+fn decode_time(input: &mut Input<'_>) -> Result<UnixTime, Malformed> {
+    Ok(input.read_time()?.unwrap_or(UnixTime::ZERO))
 }

@@ -14,7 +14,7 @@ use crate::{
     },
 };
 
-const NOW_MS: u64 = 1_700_000_000_000;
+const NOW: UnixTime = UnixTime::from_ms(1_700_000_000_000);
 
 fn decode_hex(hex: &str) -> Vec<u8> {
     let digit = |byte: u8| (byte as char).to_digit(16).unwrap() as u8;
@@ -34,7 +34,7 @@ fn with_footer(body: &[u8]) -> Vec<u8> {
 }
 
 fn dump_payload(restored: &RestoredValue<'_>) -> Vec<u8> {
-    dump(restored.as_value(), NOW_MS).unwrap()
+    dump(restored.as_value(), NOW).unwrap()
 }
 
 fn list(elements: &[&[u8]]) -> RestoredValue<'static> {
@@ -54,7 +54,7 @@ fn set(members: &[&[u8]]) -> RestoredValue<'static> {
 fn hash(pairs: &[(&[u8], &[u8])]) -> RestoredValue<'static> {
     let mut hash = Hash::default();
     for (field, value) in pairs {
-        hash.insert(field, value, NOW_MS, &EncodingLimits::default());
+        hash.insert(field, value, NOW, &EncodingLimits::default());
     }
     RestoredValue::Object(hash.into_object())
 }
@@ -146,12 +146,12 @@ fn deadlines_of_fields_are_kept() {
     let Ok(RestoredValue::Object(Object::Hash(hash))) = restore_with_defaults(&decode_hex(payload)) else {
         panic!("not a hash")
     };
-    assert_eq!(hash.deadline(b"a", NOW_MS), FieldDeadline::At(4_102_444_800_000));
-    assert_eq!(hash.deadline(b"b", NOW_MS), FieldDeadline::Unset);
-    let again = dump(Value::Object(&hash.clone().into_object()), NOW_MS).unwrap();
+    assert_eq!(hash.deadline(b"a", NOW), FieldDeadline::At(UnixTime::from_ms(4_102_444_800_000)));
+    assert_eq!(hash.deadline(b"b", NOW), FieldDeadline::Unset);
+    let again = dump(Value::Object(&hash.clone().into_object()), NOW).unwrap();
     let Ok(RestoredValue::Object(Object::Hash(again))) = restore_with_defaults(&again) else { panic!("not a hash") };
-    assert_eq!(again.deadline(b"a", NOW_MS), FieldDeadline::At(4_102_444_800_000));
-    assert_eq!(dump(Value::Object(&hash.into_object()), u64::MAX).map(|payload| payload[0]), Some(kind::HASH));
+    assert_eq!(again.deadline(b"a", NOW), FieldDeadline::At(UnixTime::from_ms(4_102_444_800_000)));
+    assert_eq!(dump(Value::Object(&hash.into_object()), UnixTime::MAX).map(|payload| payload[0]), Some(kind::HASH));
 }
 
 #[test]
@@ -199,9 +199,9 @@ fn streams_of_valkey_are_decoded_with_their_groups() {
 
     let group = stream.group(b"g").unwrap();
     assert_eq!((group.last_id, group.entries_read), (Id { ms: 1_700_000_000_000, seq: 3 }, None));
-    let consumers: Vec<_> = group.consumers().map(|one| (one.name(), one.pending_len(), one.active_ms)).collect();
-    let active_ms = Some(1_797_528_138_673);
-    assert_eq!(consumers, [(&b"ann"[..], 2, active_ms), (b"bob", 1, active_ms), (b"cleo", 0, None)]);
+    let consumers: Vec<_> = group.consumers().map(|one| (one.name(), one.pending_len(), one.active_at)).collect();
+    let active_at = Some(UnixTime::from_ms(1_797_528_138_673));
+    assert_eq!(consumers, [(&b"ann"[..], 2, active_at), (b"bob", 1, active_at), (b"cleo", 0, None)]);
 
     let owner = group.pending(Id { ms: 5, seq: 0 }).and_then(|pending| group.consumer(pending.consumer));
     assert_eq!(owner.map(|owner| owner.name()), Some(&b"ann"[..]));
@@ -231,13 +231,17 @@ fn streams_of_earlier_versions_get_the_missing_counters() {
         let group = stream.group(b"g").unwrap();
         assert_eq!(entry_lines(&stream), ["7-0 f=v"]);
         assert_eq!((stream.log.added, group.entries_read), (added, Some(entries_read)));
-        assert!(group.consumers().all(|consumer| (consumer.pending_len(), consumer.active_ms) == (1, Some(9))));
+        assert!(
+            group
+                .consumers()
+                .all(|consumer| (consumer.pending_len(), consumer.active_at) == (1, Some(UnixTime::from_ms(9))))
+        );
     }
 }
 
 #[test]
 fn dump_of_a_restored_stream_stays_in_proportion_to_its_payload_and_memory() {
-    let dump_of = |stream: &Stream| dump(Value::Object(&stream.clone().into_object()), NOW_MS).unwrap();
+    let dump_of = |stream: &Stream| dump(Value::Object(&stream.clone().into_object()), NOW).unwrap();
     let one_node = ChunkLimit { max_bytes: usize::MAX, max_count: usize::MAX };
     for (name_len, value_len) in [(1000, 1), (1100, 1), (20_000, 1), (20_000, 500)] {
         let name = vec![b'f'; name_len];
@@ -271,7 +275,7 @@ fn encoded_stream_is_decoded_unchanged() {
         let count = if ms % 7 == 0 { 1 } else { 2 };
         before.log.append(Id { ms, seq: ms % 3 }, pairs[..count].iter().copied(), limit);
     }
-    let payload = dump(Value::Object(&before.clone().into_object()), NOW_MS).unwrap();
+    let payload = dump(Value::Object(&before.clone().into_object()), NOW).unwrap();
     assert!(restore_stream(&payload) == before);
 }
 

@@ -2,9 +2,14 @@
 
 use std::sync::Arc;
 
-use rondache_protocol::bus::{
-    identity::WriteId,
-    replicate::{EffectHead, EffectWords, SlotPosition, WriteWithReply, put_effect, put_effect_words, put_write_reply},
+use rondache_protocol::{
+    bus::{
+        identity::WriteId,
+        replicate::{
+            EffectHead, EffectWords, SlotPosition, WriteWithReply, put_effect, put_effect_words, put_write_reply,
+        },
+    },
+    time::UnixTime,
 };
 
 use super::{
@@ -66,7 +71,7 @@ impl EffectSpan<'_> {
         pending.of_slot(self.slot).iter().zip(self.before + 1..).map(|(item, seq)| {
             let write = if seq == self.at.seq { self.write } else { None };
             let at = SlotPosition { epoch: self.at.epoch, seq };
-            (EffectHead { slot: self.slot, at, db: item.db, now_ms: item.now_ms, write }, pending.encoded_command(item))
+            (EffectHead { slot: self.slot, at, db: item.db, now: item.now, write }, pending.encoded_command(item))
         })
     }
 }
@@ -105,12 +110,12 @@ impl Shard {
         let span = EffectSpan { slot, before: before.seq, at, write };
         if state.replicas.iter().all(|link| link.stage == FillStage::Complete) {
             state.replicas.retain_mut(|link| {
-                link.append_or_report_lost(&span, last.now_ms, wakes, |buf| {
+                link.append_or_report_lost(&span, last.now, wakes, |buf| {
                     span.effects(pending).for_each(|(head, words)| put_effect(buf, &head, words));
                 })
             });
         } else {
-            self.append_while_filling(&span, pending, last.now_ms, wakes);
+            self.append_while_filling(&span, pending, last.now, wakes);
         }
         Some(at)
     }
@@ -120,7 +125,7 @@ impl Shard {
         &mut self,
         slot: u16,
         forwarded: RemoteWrite<'_>,
-        now_ms: u64,
+        now: UnixTime,
         wakes: &mut SendersToWake,
     ) {
         // Do not remember the write if its reply is too long to store, because a retry would then get an error. The
@@ -132,7 +137,7 @@ impl Shard {
         let state = slots.state_mut(slot);
         let span = EffectSpan { slot, before: state.at.seq, at: state.at, write: None };
         state.replicas.retain_mut(|link| {
-            link.append_or_report_lost(&span, now_ms, wakes, |buf| put_write_reply(buf, slot, span.at.epoch, &write))
+            link.append_or_report_lost(&span, now, wakes, |buf| put_write_reply(buf, slot, span.at.epoch, &write))
         });
     }
 
@@ -143,7 +148,7 @@ impl Shard {
         &mut self,
         span: &EffectSpan<'_>,
         pending: &PendingEffects,
-        now_ms: u64,
+        now: UnixTime,
         wakes: &mut SendersToWake,
     ) {
         let Some(slots) = self.slots.as_deref_mut() else { return };
@@ -160,12 +165,12 @@ impl Shard {
                 }
             };
 
-            let is_sent = link.append(now_ms, wakes, |buf| {
+            let is_sent = link.append(now, wakes, |buf| {
                 let mut needs = needs.iter();
                 for (head, words) in span.effects(pending) {
                     self.put_fill_action(buf, needs.next().unwrap_or(&FillAction::Effect), &head, words);
                 }
-            }) && urgent.into_iter().all(|key| self.send_all_pieces(span.slot, link, key, now_ms, wakes));
+            }) && urgent.into_iter().all(|key| self.send_all_pieces(span.slot, link, key, now, wakes));
 
             if !is_sent {
                 link.outgoing.push_event(StreamEvent::Lost { slot: span.slot, epoch: span.at.epoch });
@@ -212,7 +217,7 @@ pub(crate) fn append_flush(
     shard: &mut Shard,
     (shard_index, slots): (usize, super::ShardSlots),
     db: Option<usize>,
-    now_ms: u64,
+    now: UnixTime,
     wakes: &mut SendersToWake,
 ) {
     if shard.slots.is_none() {
@@ -223,7 +228,7 @@ pub(crate) fn append_flush(
     for index in slots.indexes() {
         let slot = (index * SHARDS + shard_index) as u16;
         let mut pending = PendingEffects::default();
-        pending.push((slot, db.unwrap_or(0), now_ms), std::iter::once(word));
+        pending.push((slot, db.unwrap_or(0), now), std::iter::once(word));
         shard.append_effects(slot, &pending, None, wakes);
     }
 }
@@ -235,11 +240,11 @@ impl ReplicaLink {
     fn append_or_report_lost(
         &mut self,
         span: &EffectSpan<'_>,
-        now_ms: u64,
+        now: UnixTime,
         wakes: &mut SendersToWake,
         write: impl FnOnce(&mut Vec<u8>),
     ) -> bool {
-        let is_sent = self.append(now_ms, wakes, write);
+        let is_sent = self.append(now, wakes, write);
         if !is_sent {
             self.outgoing.push_event(StreamEvent::Lost { slot: span.slot, epoch: span.at.epoch });
         }
@@ -248,9 +253,14 @@ impl ReplicaLink {
 
     /// Appends to the replica's stream. Returns `false` if the stream has overflowed, so that the replica is out of
     /// sync.
-    pub(crate) fn append(&mut self, now_ms: u64, wakes: &mut SendersToWake, write: impl FnOnce(&mut Vec<u8>)) -> bool {
+    pub(crate) fn append(
+        &mut self,
+        now: UnixTime,
+        wakes: &mut SendersToWake,
+        write: impl FnOnce(&mut Vec<u8>),
+    ) -> bool {
         let mut is_empty = false;
-        let appended = self.outgoing.append(self.generation, now_ms, |buf| {
+        let appended = self.outgoing.append(self.generation, now, |buf| {
             let from = buf.len();
             write(buf);
             is_empty = buf.len() == from;

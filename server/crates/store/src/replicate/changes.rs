@@ -13,6 +13,7 @@ use hashbrown::HashMap;
 use rondache_protocol::{
     bus::changes::{ALL_DATABASES, Change, ChangeList, Kind, SENT_CHANGES_MAX},
     slot::SLOTS,
+    time::{BootTime, UnixTime},
 };
 
 use super::{
@@ -43,8 +44,8 @@ const SEALED_BIT: u64 = 1 << 63;
 pub(crate) struct ChangeEntry {
     pub(crate) hash: u64,
     pub(crate) seq: u64,
-    /// When the change happened, on a monotonic clock that wraps after 49 days.
-    pub(crate) at_ms: u32,
+    /// When the change happened.
+    pub(crate) changed_at: ChangeTime,
     pub(crate) slot: u16,
     pub(crate) db: u8,
     pub(crate) kind: Kind,
@@ -53,7 +54,8 @@ pub(crate) struct ChangeEntry {
 /// The state that all shards' change lists share: their clock, their limits, and each slot's last confirmed write.
 #[derive(Debug)]
 pub struct SharedChangeListState {
-    now_ms: AtomicU32,
+    /// The [`ChangeTime`] of the last tick.
+    now: AtomicU32,
     /// Changes that are older than this may be dropped.
     kept_ms: AtomicU32,
     /// The capacity of all lists in entries, and its limit.
@@ -72,7 +74,7 @@ pub struct SharedChangeListState {
 impl Default for SharedChangeListState {
     fn default() -> Self {
         Self {
-            now_ms: AtomicU32::new(0),
+            now: AtomicU32::new(0),
             kept_ms: AtomicU32::new(u32::MAX),
             capacity: AtomicUsize::new(0),
             capacity_max: AtomicUsize::new(SHARDS * CHANGE_LIST_CAPACITY_MIN),
@@ -85,11 +87,11 @@ impl Default for SharedChangeListState {
 }
 
 impl SharedChangeListState {
-    /// Sets the time. Changes from before `kept_from_ms` may be dropped. Call it many times a second.
-    pub fn tick(&self, now_ms: u64, kept_from_ms: u64) {
+    /// Sets the time. Changes from before `kept_from` may be dropped. Call it many times a second.
+    pub fn tick(&self, now: BootTime, kept_from: BootTime) {
         self.kept_ms.store(u32::MAX, Relaxed);
-        self.now_ms.store(now_ms as u32, Relaxed);
-        self.kept_ms.store(u32::try_from(now_ms.saturating_sub(kept_from_ms)).unwrap_or(u32::MAX), Relaxed);
+        self.now.store(ChangeTime::from_boot(now).0, Relaxed);
+        self.kept_ms.store(u32::try_from(now.ms_since(kept_from)).unwrap_or(u32::MAX), Relaxed);
     }
 
     /// Sets the memory limit of all lists together, and whether replies to writes wait for replicas.
@@ -123,14 +125,32 @@ impl SharedChangeListState {
         self.has_dropped_remotely.store(true, Relaxed);
     }
 
-    pub(crate) fn now_ms(&self) -> u32 {
-        self.now_ms.load(Relaxed)
+    pub(crate) fn now(&self) -> ChangeTime {
+        ChangeTime(self.now.load(Relaxed))
     }
 }
 
-/// The time from `at_ms` to `now_ms` on a wrapping clock, or 0 if `at_ms` is later.
-fn age_ms(now_ms: u32, at_ms: u32) -> u32 {
-    now_ms.wrapping_sub(at_ms).cast_signed().max(0).cast_unsigned()
+/// The low 32 bits of a [`BootTime`], which keep a [`ChangeEntry`] small. They wrap after 49 days.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ChangeTime(u32);
+
+impl ChangeTime {
+    pub(crate) const fn from_boot(time: BootTime) -> Self {
+        Self(time.as_ms() as u32)
+    }
+
+    /// The time since this moment, or 0 if it is in the future.
+    fn age_ms(self, now: Self) -> u32 {
+        now.0.wrapping_sub(self.0).cast_signed().max(0).cast_unsigned()
+    }
+
+    const fn before_ms(self, ms: u32) -> Self {
+        Self(self.0.wrapping_sub(ms))
+    }
+
+    fn later_of(self, other: Self) -> Self {
+        Self(self.0.wrapping_add(self.age_ms(other)))
+    }
 }
 
 impl Shard {
@@ -212,7 +232,7 @@ impl Shard {
         limits: &SharedChangeListState,
         len_max: usize,
         is_wanted: impl Fn(Kind) -> bool,
-        now_ms: u32,
+        now: ChangeTime,
     ) -> ChangeList {
         let whole = self.whole_database_mask();
         let slots = self.slots.get_or_insert_default();
@@ -232,10 +252,10 @@ impl Shard {
         dedup_changes(&mut listed);
         let lost = truncate_to_latest(&mut listed, len_max, whole)[slot_index_in_shard(slot)];
 
-        let change = |&ChangeEntry { hash, seq, at_ms, db, kind, .. }: &ChangeEntry| Change {
+        let change = |&ChangeEntry { hash, seq, changed_at, db, kind, .. }: &ChangeEntry| Change {
             hash,
             seq,
-            age_ms: age_ms(now_ms, at_ms),
+            age_ms: changed_at.age_ms(now),
             db,
             kind,
         };
@@ -250,7 +270,7 @@ impl Shard {
 
     /// The slot's latest overwrites and deletions, which a replica inherits.
     pub(super) fn changes_for_replica(&mut self, slot: u16, limits: &SharedChangeListState) -> ChangeList {
-        self.changes_of(slot, limits, SENT_CHANGES_MAX, Kind::outdates_earlier_value, limits.now_ms())
+        self.changes_of(slot, limits, SENT_CHANGES_MAX, Kind::outdates_earlier_value, limits.now())
     }
 
     /// A bit mask of the whole (single-slot) databases.
@@ -279,7 +299,7 @@ impl ShardSlotStates {
     /// Drops old changes, and frees the room that a burst of them has needed.
     pub(crate) fn trim_changes(&mut self, limits: &SharedChangeListState) {
         // Wait until half of the list is old, because dropping the oldest entries moves all the others.
-        let is_old = |change: &ChangeEntry| age_ms(limits.now_ms(), change.at_ms) > limits.kept_ms.load(Relaxed);
+        let is_old = |change: &ChangeEntry| change.changed_at.age_ms(limits.now()) > limits.kept_ms.load(Relaxed);
         if self.changes.get(self.changes.len() / 2).is_some_and(is_old) {
             self.drop_old_changes(limits);
         }
@@ -291,16 +311,16 @@ impl ShardSlotStates {
     }
 
     fn drop_old_changes(&mut self, limits: &SharedChangeListState) {
-        let now_ms = limits.now_ms();
+        let now = limits.now();
         let kept_ms = limits.kept_ms.load(Relaxed);
-        if self.changes.first().is_none_or(|oldest| age_ms(now_ms, oldest.at_ms) <= kept_ms) {
+        if self.changes.first().is_none_or(|oldest| oldest.changed_at.age_ms(now) <= kept_ms) {
             return;
         }
 
         let mut changes = std::mem::take(&mut self.changes);
         changes.retain(|change| {
             let is_apart = || matches!(self.states[slot_index_in_shard(change.slot)].role, Role::Parked | Role::Behind);
-            let is_kept = age_ms(now_ms, change.at_ms) <= kept_ms || is_apart();
+            let is_kept = change.changed_at.age_ms(now) <= kept_ms || is_apart();
             if !is_kept && change.kind.outdates_earlier_value() {
                 let was_known =
                     std::mem::replace(&mut self.states[slot_index_in_shard(change.slot)].has_dropped_changes, true);
@@ -324,7 +344,7 @@ impl ChangeEntry {
     /// another node.
     fn merge_latest(&mut self, other: &Self) {
         self.seq = self.seq.max(other.seq);
-        self.at_ms = self.at_ms.wrapping_add(age_ms(other.at_ms, self.at_ms));
+        self.changed_at = self.changed_at.later_of(other.changed_at);
     }
 }
 
@@ -431,14 +451,14 @@ impl SlotControl<'_> {
     }
 
     /// The slot's latest changes, at most about `len_max`.
-    pub fn changes(&mut self, len_max: usize, now_boot_ms: u64) -> ChangeList {
-        self.shard.changes_of(self.slot, &self.store.changes, len_max, |_| true, now_boot_ms as u32)
+    pub fn changes(&mut self, len_max: usize, boot_time: BootTime) -> ChangeList {
+        self.shard.changes_of(self.slot, &self.store.changes, len_max, |_| true, ChangeTime::from_boot(boot_time))
     }
 
     /// Returns the slot's overwrites and deletions, for the cluster into which this one merges. If changes were dropped
     /// from the list, a flush entry replaces them.
-    pub fn changes_for_other_cluster(&mut self, now_boot_ms: u64) -> Vec<Change> {
-        let mut changes = self.changes(SENT_CHANGES_MAX, now_boot_ms).changes;
+    pub fn changes_for_other_cluster(&mut self, boot_time: BootTime) -> Vec<Change> {
+        let mut changes = self.changes(SENT_CHANGES_MAX, boot_time).changes;
         changes.retain(|change| change.kind.outdates_earlier_value());
         let slot = self.slot;
         if self.change_list_state().has_dropped_remotely.load(Relaxed)
@@ -455,8 +475,8 @@ impl SlotControl<'_> {
         &mut self,
         their_seed: u64,
         theirs: &[Change],
-        now_ms: u64,
-        now_boot_ms: u64,
+        now: UnixTime,
+        boot_time: BootTime,
     ) -> usize {
         let (mut changes, of_keys): (Vec<Change>, Vec<Change>) =
             theirs.iter().partition(|change| change.kind == Kind::Flush);
@@ -471,20 +491,20 @@ impl SlotControl<'_> {
             }));
         }
 
-        self.merge_peer_changes(&ChangeList { changes, ..ChangeList::default() }, now_ms, now_boot_ms)
+        self.merge_peer_changes(&ChangeList { changes, ..ChangeList::default() }, now, boot_time)
     }
 
     /// Appends a no-op effect if the change list has entries beyond the slot's sequence number. Suppose a client sends
     /// HDEL of a missing field. It is listed under the next sequence number, but has no effect that advances the slot
     /// to that number. A replica that inherits the entry would later report it as a change that the owner has missed,
     /// and the owner would delete the key.
-    pub(super) fn advance_seq_to_cover_changes(&mut self, now_ms: u64) {
+    pub(super) fn advance_seq_to_cover_changes(&mut self, now: UnixTime) {
         let slot = self.slot;
         let seq = self.position().seq;
         let mut listed = self.shard.slots.iter().flat_map(|slots| &slots.changes);
         if listed.any(|change| change.slot == slot && change.seq > seq) && self.role() == Role::Owner {
             let mut effects = PendingEffects::default();
-            effects.push((slot, 0, now_ms), std::iter::once(EMPTY_EFFECT));
+            effects.push((slot, 0, now), std::iter::once(EMPTY_EFFECT));
             self.shard.append_effects(slot, &effects, None, self.wakes);
         }
     }
@@ -495,8 +515,8 @@ impl SlotControl<'_> {
             let slot = self.slot;
             let limits = &self.store.changes;
             for &Change { hash, seq, age_ms, db, kind } in changes {
-                let at_ms = limits.now_ms().wrapping_sub(age_ms);
-                self.shard.add_to_change_list(ChangeEntry { hash, seq, at_ms, slot, db, kind }, limits);
+                let changed_at = limits.now().before_ms(age_ms);
+                self.shard.add_to_change_list(ChangeEntry { hash, seq, changed_at, slot, db, kind }, limits);
             }
         }
     }
@@ -504,13 +524,13 @@ impl SlotControl<'_> {
     /// Deletes the keys that the changes of another node have outdated, here and at the replicas. Returns their number.
     /// Also adds those changes to this node's list: if this node later loses the slot to a third node, that node must
     /// delete the outdated keys, too.
-    pub fn merge_peer_changes(&mut self, theirs: &ChangeList, now_ms: u64, now_boot_ms: u64) -> usize {
+    pub fn merge_peer_changes(&mut self, theirs: &ChangeList, now: UnixTime, boot_time: BootTime) -> usize {
         if self.role() != Role::Owner {
             return 0;
         }
 
         let slot = self.slot;
-        let mine = self.changes(usize::MAX, now_boot_ms + OVERWRITE_MARGIN_MS);
+        let mine = self.changes(usize::MAX, boot_time + OVERWRITE_MARGIN_MS);
         let outdated = mine.keys_outdated_by(theirs);
         let whole = self.shard.whole_database_mask();
         let seq = mine.at.seq + 1;
@@ -531,8 +551,8 @@ impl SlotControl<'_> {
 
         for (change, seq) in forgotten.chain(missing).filter(|(change, _)| change.kind.outdates_earlier_value()) {
             let kind = if change.kind == Kind::Flush { Kind::Flush } else { Kind::Absent };
-            let at_ms = (now_boot_ms as u32).wrapping_sub(change.age_ms);
-            listed.push(ChangeEntry { hash: change.hash, seq, at_ms, slot, db: change.db, kind });
+            let changed_at = ChangeTime::from_boot(boot_time).before_ms(change.age_ms);
+            listed.push(ChangeEntry { hash: change.hash, seq, changed_at, slot, db: change.db, kind });
         }
 
         for db in (0..DATABASES as u8).filter(|db| !is_whole_database(whole, *db) && outdated.affects_database(*db)) {
@@ -548,10 +568,17 @@ impl SlotControl<'_> {
             let keys: Vec<Box<[u8]>> = content.entries().filter(is_wrong).map(|entry| entry.key().into()).collect();
 
             for key in &keys {
-                effects.push((slot, db.into(), now_ms), [&b"DEL"[..], key].into_iter());
+                effects.push((slot, db.into(), now), [&b"DEL"[..], key].into_iter());
                 let hash = content.table.hash(key);
                 let seq = mine.at.seq + effects.items().len() as u64;
-                listed.push(ChangeEntry { hash, seq, at_ms: now_boot_ms as u32, slot, db, kind: Kind::Lapse });
+                listed.push(ChangeEntry {
+                    hash,
+                    seq,
+                    changed_at: ChangeTime::from_boot(boot_time),
+                    slot,
+                    db,
+                    kind: Kind::Lapse,
+                });
             }
             self.drop_keys(db.into(), &keys);
         }
@@ -562,7 +589,7 @@ impl SlotControl<'_> {
 
         // Tell the shield that running loads may bring outdated values: the other node's clients may have invalidated
         // the keys that are being loaded.
-        self.shard.loads.get_or_insert_default().note_untracked_activity(WrappingTime::from_unix_ms(now_ms));
+        self.shard.loads.get_or_insert_default().note_untracked_activity(WrappingTime::from_unix(now));
         effects.items().len()
     }
 
@@ -592,10 +619,10 @@ mod tests {
 
     #[test]
     fn older_change_from_another_node_does_not_hide_a_later_one() {
-        let at = |seq, at_ms| ChangeEntry { hash: 1, seq, at_ms, slot: 0, db: 0, kind: Kind::Absent };
+        let at = |seq, ms| ChangeEntry { hash: 1, seq, changed_at: ChangeTime(ms), slot: 0, db: 0, kind: Kind::Absent };
         let mut changes = vec![at(3, 900), at(4, 100)];
         dedup_changes(&mut changes);
-        assert!(matches!(changes[..], [ChangeEntry { seq: 4, at_ms: 900, .. }]), "{changes:?}");
+        assert!(matches!(changes[..], [ChangeEntry { seq: 4, changed_at: ChangeTime(900), .. }]), "{changes:?}");
     }
 
     #[test]
@@ -606,7 +633,7 @@ mod tests {
             let random = |seq| ChangeEntry {
                 hash: rng.u64(..9) << rng.u8(..12),
                 seq,
-                at_ms: 0,
+                changed_at: ChangeTime(0),
                 slot: 0,
                 db: rng.u8(..2),
                 kind: Kind::Edit,

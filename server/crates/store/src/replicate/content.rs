@@ -1,5 +1,6 @@
 //! Operations on all keys of a slot: deletion and comparison.
 
+use rondache_protocol::time::UnixTime;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::{ShardSlots, slot_index_in_shard};
@@ -90,9 +91,9 @@ impl Shard {
                 if has_large {
                     return;
                 }
-                let deadline_ms = entry.deadline_ms().unwrap_or(0).to_le_bytes();
-                let value = digest_value(entry, 0).to_le_bytes();
-                digest ^= digest_parts(&[&index.to_le_bytes(), entry.key(), &value, &deadline_ms]);
+                let deadline = entry.deadline().unwrap_or(UnixTime::ZERO).to_le_bytes();
+                let value = digest_value(entry, UnixTime::ZERO).to_le_bytes();
+                digest ^= digest_parts(&[&index.to_le_bytes(), entry.key(), &value, &deadline]);
             };
 
             match content.database.whole_slot() {
@@ -144,7 +145,7 @@ impl Db {
             let hash = self.table.hash(key);
             let Some(place) = self.table.find(hash, key) else { continue };
             let entry = self.table.remove(hash, place);
-            self.track_deadline_change(entry.as_ref().deadline_ms(), None);
+            self.track_deadline_change(entry.as_ref().deadline(), None);
             self.forget_field_deadlines(key);
             *self.slot_key_count_mut(self.database.slot_of(key)) -= 1;
             dropped.push(entry);
@@ -164,28 +165,29 @@ pub fn digest_parts(parts: &[&[u8]]) -> u128 {
 }
 
 /// A digest of an entry's value, which depends neither on its encoding, nor on the order of fields or set members.
-/// Ignores fields that have expired by `now_ms`.
-pub fn digest_value(entry: EntryRef<'_>, now_ms: u64) -> u128 {
-    let mut digest = digest_content(entry.value(), now_ms);
+/// Ignores fields that have expired by `now`.
+pub fn digest_value(entry: EntryRef<'_>, now: UnixTime) -> u128 {
+    let mut digest = digest_content(entry.value(), now);
     if let Value::Object(Object::Stream(stream)) = entry.value() {
         for consumer in stream.groups().flat_map(|(_, group)| group.consumers()) {
-            digest =
-                digest_parts(&[&digest.to_le_bytes(), consumer.name(), &consumer.active_ms.unwrap_or(0).to_le_bytes()]);
+            digest = digest_parts(&[
+                &digest.to_le_bytes(),
+                consumer.name(),
+                &consumer.active_at.unwrap_or(UnixTime::ZERO).to_le_bytes(),
+            ]);
         }
     }
-    digest_parts(&[&digest.to_le_bytes(), &[u8::from(entry.deadline_ms().is_some())]])
+    digest_parts(&[&digest.to_le_bytes(), &[u8::from(entry.deadline().is_some())]])
 }
 
 impl RestoredValue<'_> {
     /// A digest that is the same for equal values from any server. It covers the deadlines of hash fields, and ignores
-    /// fields that have expired by `now_ms`.
-    pub fn digest(&self, now_ms: u64) -> u128 {
-        let content = digest_content(self.as_value(), now_ms);
+    /// fields that have expired by `now`.
+    pub fn digest(&self, now: UnixTime) -> u128 {
+        let content = digest_content(self.as_value(), now);
         let Self::Object(Object::Hash(hash)) = self else { return content };
-        hash.iter_with_deadlines().fold(content, |digest, (field, _, deadline_ms)| match deadline_ms {
-            Some(deadline_ms) if deadline_ms > now_ms => {
-                digest ^ digest_parts(&[field, &deadline_ms.to_le_bytes(), b""])
-            }
+        hash.iter_with_deadlines().fold(content, |digest, (field, _, deadline)| match deadline {
+            Some(deadline) if deadline > now => digest ^ digest_parts(&[field, &deadline.to_le_bytes(), b""]),
             _ => digest,
         })
     }
@@ -193,10 +195,10 @@ impl RestoredValue<'_> {
 
 /// A digest of a value, without consumers that have no pending entries, and without the times at which consumers were
 /// active. Redis does not replicate those exactly.
-fn digest_content(value: Value<'_>, now_ms: u64) -> u128 {
+fn digest_content(value: Value<'_>, now: UnixTime) -> u128 {
     let content = match value {
         Value::String(string) => digest_parts(&[&string.joined()]),
-        Value::Flat(flat) => return digest_content(Value::Object(&flat.to_object()), now_ms),
+        Value::Flat(flat) => return digest_content(Value::Object(&flat.to_object()), now),
         Value::Object(Object::List(list)) => {
             list.iter().fold(0, |digest: u128, element| digest_parts(&[&digest.to_le_bytes(), element]))
         }
@@ -207,7 +209,7 @@ fn digest_content(value: Value<'_>, now_ms: u64) -> u128 {
             zset.iter().fold(0, |digest, (member, score)| digest ^ digest_parts(&[member, &score.to_le_bytes()]))
         }
         Value::Object(Object::Hash(fields)) => {
-            fields.iter(now_ms).fold(0, |digest, (field, value)| digest ^ digest_parts(&[field, value]))
+            fields.iter(now).fold(0, |digest, (field, value)| digest ^ digest_parts(&[field, value]))
         }
         Value::Object(Object::Stream(stream)) => digest_stream(stream),
     };
@@ -244,7 +246,7 @@ fn digest_stream(stream: &Stream) -> u128 {
             add(consumer.name());
             for (id, pending) in consumer.pending_from(Id::MIN).filter_map(|id| Some((id, group.pending(id)?))) {
                 add(id.text().as_bytes());
-                add(&pending.delivered_ms.to_le_bytes());
+                add(&pending.delivered_at.to_le_bytes());
                 add(&pending.deliveries.to_le_bytes());
             }
         }

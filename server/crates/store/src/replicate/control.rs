@@ -2,13 +2,16 @@
 
 use std::{sync::Arc, time::Instant};
 
-use rondache_protocol::bus::{
-    changes::{ChangeList, HISTORY_EPOCHS_MAX},
-    identity::Identity,
-    replicate::{
-        PartialCopy, SlotCopyStart, SlotPosition, put_caught_up, put_changes, put_digest, put_drop_replica,
-        put_epoch_start, put_slot_copy_start,
+use rondache_protocol::{
+    bus::{
+        changes::{ChangeList, HISTORY_EPOCHS_MAX},
+        identity::Identity,
+        replicate::{
+            PartialCopy, SlotCopyStart, SlotPosition, put_caught_up, put_changes, put_digest, put_drop_replica,
+            put_epoch_start, put_slot_copy_start,
+        },
     },
+    time::{BootTime, UnixTime},
 };
 
 use super::{
@@ -155,7 +158,7 @@ impl SlotControl<'_> {
 
     /// Makes this node the slot's owner in a new epoch. Keeps the slot's keys if `is_warm`, and otherwise starts empty.
     /// `replicas` are the streams to those replicas that are at the same replication position as this node.
-    pub fn become_owner(&mut self, epoch: u64, is_warm: bool, replicas: &[Arc<Outgoing>], now_ms: u64) {
+    pub fn become_owner(&mut self, epoch: u64, is_warm: bool, replicas: &[Arc<Outgoing>], now: UnixTime) {
         let slot = self.slot;
         let role = self.role();
         let before = self.position();
@@ -180,19 +183,19 @@ impl SlotControl<'_> {
 
         let mut unwanted = std::mem::take(&mut self.state().replicas);
         unwanted.retain(|link| replicas.iter().all(|outgoing| outgoing.to != link.replica_identity()));
-        self.notify_removed_replicas(unwanted, before.epoch, now_ms);
+        self.notify_removed_replicas(unwanted, before.epoch, now);
 
         self.set_role(Role::Owner);
         self.shard.forget_deadline_bounds();
         if !was_owner {
             // Clients may still be loading keys that they missed at the former owner. Tell the shield, which has no
             // records of those loads.
-            self.shard.loads.get_or_insert_default().note_untracked_activity(WrappingTime::from_unix_ms(now_ms));
+            self.shard.loads.get_or_insert_default().note_untracked_activity(WrappingTime::from_unix(now));
         }
 
         for outgoing in replicas {
             let mut link = new_link(outgoing, FillStage::Complete);
-            if link.append(now_ms, self.wakes, |buf| put_epoch_start(buf, slot, epoch, before)) {
+            if link.append(now, self.wakes, |buf| put_epoch_start(buf, slot, epoch, before)) {
                 link.start_position = link.last;
                 link.is_listed = true;
                 self.state().replicas.push(link);
@@ -204,13 +207,13 @@ impl SlotControl<'_> {
 
     /// Starts to follow another owner. `is_replica` says whether the new slot table row lists this node as a replica.
     /// If this node owned the slot, this is a handoff. Returns whether this node is now an in-sync replica.
-    pub fn follow_new_owner(&mut self, epoch: u64, is_replica: bool, now_ms: u64) -> bool {
+    pub fn follow_new_owner(&mut self, epoch: u64, is_replica: bool, now: UnixTime) -> bool {
         self.shard.invalidate_watches_in_slots(ShardSlots::single(self.slot));
         let state = self.state();
         let own_epoch = state.at.epoch;
         let mut unlisted = std::mem::take(&mut state.replicas);
         unlisted.retain(|link| !link.is_listed);
-        self.notify_removed_replicas(unlisted, own_epoch, now_ms);
+        self.notify_removed_replicas(unlisted, own_epoch, now);
 
         let state = self.state();
         // A new replica that is not yet in the slot table keeps replicating until its owner sends a message to stop.
@@ -264,14 +267,14 @@ impl SlotControl<'_> {
 
     /// Registers a new replica, whose keys are then sent in chunks. Returns `Some(false)` if it is already being
     /// filled, and `None` if this node is not the owner or the stream is full.
-    pub fn begin_fill(&mut self, outgoing: &Arc<Outgoing>, now_ms: u64) -> Option<bool> {
+    pub fn begin_fill(&mut self, outgoing: &Arc<Outgoing>, now: UnixTime) -> Option<bool> {
         let is_under_way = |link: &ReplicaLink| {
             link.replica_identity() == outgoing.to && link.stage != FillStage::Complete && !link.is_lost()
         };
         if self.state().replicas.iter().any(is_under_way) {
             return Some(false);
         }
-        self.add_link(outgoing, None, now_ms).then_some(true)
+        self.add_link(outgoing, None, now).then_some(true)
     }
 
     /// Starts a partial resync: the rejoining node will be sent only the keys in which it differs. `row` is passed on
@@ -281,10 +284,10 @@ impl SlotControl<'_> {
         outgoing: &Arc<Outgoing>,
         theirs: &ChangeList,
         row: &[u8],
-        now_ms: u64,
+        now: UnixTime,
     ) -> bool {
         // Pass 0 as the time, because the comparison ignores the changes' ages.
-        let mine = self.changes(usize::MAX, 0);
+        let mine = self.changes(usize::MAX, BootTime::ZERO);
         let Some(differences) = mine.differing_keys(theirs) else { return false };
         let mut keys: Vec<(u8, u32)> = differences.map(|(db, hash)| (db, (hash >> 32) as u32)).collect();
         keys.sort_unstable();
@@ -293,10 +296,10 @@ impl SlotControl<'_> {
         // Start a new frame. The rejoining node may still refuse earlier records of the slot, and a refusal names only
         // the frame. If the resync began in that same frame, the refusal would cancel it.
         outgoing.close_frame();
-        self.add_link(outgoing, Some(PartialCopy { from: theirs.at, keys, row }), now_ms)
+        self.add_link(outgoing, Some(PartialCopy { from: theirs.at, keys, row }), now)
     }
 
-    fn add_link(&mut self, outgoing: &Arc<Outgoing>, rejoin: Option<PartialCopy<'_>>, now_ms: u64) -> bool {
+    fn add_link(&mut self, outgoing: &Arc<Outgoing>, rejoin: Option<PartialCopy<'_>>, now: UnixTime) -> bool {
         let slot = self.slot;
         let state = self.state();
         if !matches!(state.role, Role::Owner | Role::Parked) {
@@ -312,7 +315,7 @@ impl SlotControl<'_> {
 
         let fill =
             SlotCopyStart { slot, at: state.at, history: state.history(), dropped_at: state.dropped_at(), rejoin };
-        let is_sent = link.append(now_ms, self.wakes, |buf| put_slot_copy_start(buf, &fill));
+        let is_sent = link.append(now, self.wakes, |buf| put_slot_copy_start(buf, &fill));
         if is_sent {
             link.start_position = link.last;
             self.state().replicas.push(link);
@@ -321,35 +324,35 @@ impl SlotControl<'_> {
     }
 
     /// Sends the next part of the slot to a replica that is being filled.
-    pub fn send_fill_chunk(&mut self, to: Identity, now_ms: u64, now_boot_ms: u64) -> FillStep {
+    pub fn send_fill_chunk(&mut self, to: Identity, now: UnixTime, boot_time: BootTime) -> FillStep {
         let slot = self.slot;
         let limits = &self.store.changes;
         let changes = |shard: &mut Shard| shard.changes_for_replica(slot, limits);
-        let step = self.shard.fill_chunk(slot, to, changes, now_ms, now_boot_ms, self.wakes);
+        let step = self.shard.fill_chunk(slot, to, changes, now, boot_time, self.wakes);
         if matches!(step, FillStep::Done(_)) {
-            self.advance_seq_to_cover_changes(now_ms);
+            self.advance_seq_to_cover_changes(now);
         }
         step
     }
 
     /// Stops replicating the slot to `to`, and notifies that node.
-    pub fn stop_replica(&mut self, to: Identity, now_ms: u64) {
+    pub fn stop_replica(&mut self, to: Identity, now: UnixTime) {
         let state = self.state();
         let epoch = state.at.epoch;
         let (stopped, kept) =
             std::mem::take(&mut state.replicas).into_iter().partition(|link| link.replica_identity() == to);
         state.replicas = kept;
-        self.notify_removed_replicas(stopped, epoch, now_ms);
+        self.notify_removed_replicas(stopped, epoch, now);
     }
 
     /// Notifies former replicas that they get no further effects. A replica that is not yet in the slot table cannot
     /// learn this from a table update.
-    fn notify_removed_replicas(&mut self, links: ReplicaLinks, epoch: u64, now_ms: u64) {
+    fn notify_removed_replicas(&mut self, links: ReplicaLinks, epoch: u64, now: UnixTime) {
         let slot = self.slot;
         for link in links {
             link.outgoing.cancel_slot_events(slot);
             new_link(&link.outgoing, FillStage::Complete)
-                .append(now_ms, self.wakes, |buf| put_drop_replica(buf, slot, epoch));
+                .append(now, self.wakes, |buf| put_drop_replica(buf, slot, epoch));
         }
     }
 
@@ -367,13 +370,13 @@ impl SlotControl<'_> {
     ///
     /// Also tells `to` to stop replicating, because it may still consider itself a replica. After the refused record,
     /// the same frame may have started a new copy of the slot, which `to` has accepted.
-    pub fn remove_refusing_replica(&mut self, to: Identity, position: u64, now_ms: u64) -> Option<LostReplica> {
+    pub fn remove_refusing_replica(&mut self, to: Identity, position: u64, now: UnixTime) -> Option<LostReplica> {
         let state = self.state();
         let at =
             state.replicas.iter().position(|link| link.replica_identity() == to && link.start_position <= position)?;
         let epoch = state.at.epoch;
         let lost = state.replicas.swap_remove(at);
-        self.notify_removed_replicas(ReplicaLinks::from_iter([lost]), epoch, now_ms);
+        self.notify_removed_replicas(ReplicaLinks::from_iter([lost]), epoch, now);
         Some((epoch, to))
     }
 
@@ -392,12 +395,12 @@ impl SlotControl<'_> {
     }
 
     /// Parks the slot: its commands wait. Each replica gets the change list, and reports when it has applied all effects.
-    pub fn park(&mut self, now_ms: u64) {
+    pub fn park(&mut self, now: UnixTime) {
         if !matches!(self.role(), Role::Owner | Role::Parked) {
             return;
         }
 
-        self.advance_seq_to_cover_changes(now_ms);
+        self.advance_seq_to_cover_changes(now);
         self.set_role(Role::Parked);
 
         let slot = self.slot;
@@ -410,7 +413,7 @@ impl SlotControl<'_> {
 
         let mut replicas = std::mem::take(&mut self.state().replicas);
         for link in replicas.iter_mut().filter(|link| link.stage == FillStage::Complete) {
-            if link.append(now_ms, self.wakes, put) {
+            if link.append(now, self.wakes, put) {
                 link.outgoing.queue_event_on_ack(link.last, StreamEvent::CaughtUp { slot, epoch });
             }
         }
@@ -447,7 +450,7 @@ impl SlotControl<'_> {
 
     /// Sends the slot's digest to its complete replicas, which compare it with their own. Does nothing if this node is
     /// not serving the slot, or the slot is too large to digest.
-    pub fn send_digest_to_replicas(&mut self, now_ms: u64) {
+    pub fn send_digest_to_replicas(&mut self, now: UnixTime) {
         let slot = self.slot;
         let state = self.state();
         if state.role != Role::Owner || state.complete_replicas().next().is_none() {
@@ -460,7 +463,7 @@ impl SlotControl<'_> {
         let mut replicas = std::mem::take(&mut self.state().replicas);
         for link in replicas.iter_mut().filter(|link| link.stage == FillStage::Complete) {
             // If the stream has overflowed, the replica is lost anyway.
-            link.append(now_ms, self.wakes, |buf| put_digest(buf, slot, at, digest));
+            link.append(now, self.wakes, |buf| put_digest(buf, slot, at, digest));
         }
         self.state().replicas = replicas;
     }

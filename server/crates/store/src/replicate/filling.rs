@@ -16,6 +16,7 @@ use rondache_protocol::{
         replicate::{EffectWords, KeyRecord, put_changes, put_key_record, put_slot_copy_end, put_write_reply},
     },
     command::{self, keys_of},
+    time::{BootTime, UnixTime},
 };
 
 use super::{
@@ -157,8 +158,8 @@ impl Shard {
         slot: u16,
         to: rondache_protocol::bus::identity::Identity,
         changes: impl FnOnce(&mut Self) -> ChangeList,
-        now_ms: u64,
-        now_boot_ms: u64,
+        now: UnixTime,
+        boot_time: BootTime,
         wakes: &mut SendersToWake,
     ) -> FillStep {
         let Some(state) = self.slots.as_deref_mut().map(|slots| slots.state_mut(slot)) else { return FillStep::Gone };
@@ -191,7 +192,7 @@ impl Shard {
         let mut large = Vec::new();
         while is_kept && cursor < END_CURSOR && bytes < BYTES_PER_CHUNK && buckets < BUCKETS_PER_CHUNK {
             buckets += 1;
-            is_kept = link.append(now_ms, wakes, |buf| {
+            is_kept = link.append(now, wakes, |buf| {
                 let from = buf.len();
                 let put = |slot, db, entry: EntryRef<'_>| match entry.value().as_large_collection() {
                     Some(_) => large.push((slot, (db, entry.key().to_vec()))),
@@ -209,7 +210,7 @@ impl Shard {
 
         large.extract_if(.., |(of, _)| *of == slot).for_each(|(_, key)| link.deferred_mut().add(key));
         if cursor == END_CURSOR && link.deferred().is_some() {
-            let sent = self.send_piece(slot, &mut link, now_ms, wakes);
+            let sent = self.send_piece(slot, &mut link, now, wakes);
             is_kept = sent.is_some();
             bytes += sent.unwrap_or(0);
         }
@@ -223,8 +224,8 @@ impl Shard {
         let listed = is_done.then(|| changes(self));
         let Some(slots) = self.slots.as_deref_mut() else { return FillStep::Gone };
         if let Some(listed) = listed.filter(|_| is_kept) {
-            is_kept = link.append(now_ms, wakes, |buf| {
-                slots.recent.export_slot(slot, now_boot_ms, |write| put_write_reply(buf, slot, at.epoch, write));
+            is_kept = link.append(now, wakes, |buf| {
+                slots.recent.export_slot(slot, boot_time, |write| put_write_reply(buf, slot, at.epoch, write));
                 put_changes(buf, slot, at.epoch, &listed.changes);
                 put_slot_copy_end(buf, slot, at);
             });
@@ -291,7 +292,7 @@ impl Shard {
 
 /// Writes an entry of the table. A hash is sent with its expired fields that were not deleted yet.
 pub(super) fn put_table_entry(buf: &mut Vec<u8>, place: (u16, u64, usize), entry: EntryRef<'_>) {
-    put_value(buf, place, entry, entry.value(), entry.deadline_ms());
+    put_value(buf, place, entry, entry.value(), entry.deadline());
 }
 
 /// Writes a record with the key and access clock of `entry`, but with the given value and deadline.
@@ -300,12 +301,12 @@ pub(super) fn put_value(
     (slot, epoch, db): (u16, u64, usize),
     entry: EntryRef<'_>,
     value: Value<'_>,
-    deadline_ms: Option<u64>,
+    deadline: Option<UnixTime>,
 ) {
     let Some(payload) = rdb::dump_for_replica(value) else { return };
     let key = entry.key();
     let access = entry.packed_access_and_marks() | encoding_bits(entry);
-    put_key_record(buf, &KeyRecord { slot, epoch, db: db as u8, deadline_ms, access, key, payload: &payload });
+    put_key_record(buf, &KeyRecord { slot, epoch, db: db as u8, deadline, access, key, payload: &payload });
 }
 
 /// Set in [`KeyRecord::access`] if the collection is a hashtable or skiplist on the owner. `PACKED_ENCODING_BIT` is set

@@ -139,10 +139,10 @@ impl SlotControl<'_> {
         }
 
         let slot = self.slot;
-        let at_ms = self.store.changes.now_ms();
+        let changed_at = self.store.changes.now();
         let db = db.map_or(ALL_DATABASES, |db| db as u8);
         self.shard.add_to_change_list(
-            ChangeEntry { hash: FULL_FLUSH_HASH, seq: at.seq, at_ms, slot, db, kind: Kind::Flush },
+            ChangeEntry { hash: FULL_FLUSH_HASH, seq: at.seq, changed_at, slot, db, kind: Kind::Flush },
             &self.store.changes,
         );
         Ok(())

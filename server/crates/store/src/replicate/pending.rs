@@ -1,6 +1,9 @@
 //! The effects of the running command, before they are appended to streams.
 
-use rondache_protocol::bus::replicate::{put_word, put_words_count};
+use rondache_protocol::{
+    bus::replicate::{put_word, put_words_count},
+    time::UnixTime,
+};
 use smallvec::SmallVec;
 
 /// The capacity of the argument buffer that is kept between commands.
@@ -14,7 +17,7 @@ const RESERVED_BYTES_PER_EFFECT: usize = 512;
 pub(crate) struct PendingEffect {
     pub(crate) slot: u16,
     pub(crate) db: u8,
-    pub(crate) now_ms: u64,
+    pub(crate) now: UnixTime,
     from: usize,
     to: usize,
 }
@@ -38,14 +41,14 @@ impl PendingEffects {
 
     pub(crate) fn push<'a>(
         &mut self,
-        (slot, db, now_ms): (u16, usize, u64),
+        (slot, db, now): (u16, usize, UnixTime),
         words: impl ExactSizeIterator<Item = &'a [u8]>,
     ) {
         let from = self.words.len();
         self.words.reserve(RESERVED_BYTES_PER_EFFECT);
         put_words_count(&mut self.words, words.len());
         words.for_each(|word| put_word(&mut self.words, word));
-        self.items.push(PendingEffect { slot, db: db as u8, now_ms, from, to: self.words.len() });
+        self.items.push(PendingEffect { slot, db: db as u8, now, from, to: self.words.len() });
     }
 
     /// The memory of the pending effects in bytes.

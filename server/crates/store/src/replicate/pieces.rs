@@ -18,6 +18,7 @@ use std::collections::BTreeSet;
 use rondache_protocol::{
     bus::replicate::{EffectHead, put_effect, put_effect_words, put_word, put_words_count},
     resp::double::double_text,
+    time::UnixTime,
 };
 
 use super::{
@@ -54,13 +55,13 @@ struct CollectionTransfer {
     key: DbAndKey,
     /// The index of the next element or stream node to send. `None` until the record that creates the key was sent.
     next: Option<usize>,
-    /// The backdated time that the transfer's effects carry (Unix time in ms).
-    dated_ms: u64,
+    /// The backdated time that the transfer's effects carry.
+    dated_at: UnixTime,
 }
 
 impl CollectionTransfer {
-    fn new(key: DbAndKey, now_ms: u64) -> Self {
-        Self { key, next: None, dated_ms: now_ms.saturating_sub(EFFECT_BACKDATING_MS) }
+    fn new(key: DbAndKey, now: UnixTime) -> Self {
+        Self { key, next: None, dated_at: now.saturating_sub(EFFECT_BACKDATING_MS) }
     }
 }
 
@@ -89,12 +90,12 @@ impl Shard {
         &self,
         slot: u16,
         link: &mut ReplicaLink,
-        now_ms: u64,
+        now: UnixTime,
         wakes: &mut SendersToWake,
     ) -> Option<usize> {
         let DeferredKeys { waiting, begun } = link.deferred_mut();
-        let mut transfer = begun.take().or_else(|| Some(CollectionTransfer::new(waiting.pop_first()?, now_ms)));
-        let bytes = self.advance_transfer(slot, link, &mut transfer, now_ms, wakes);
+        let mut transfer = begun.take().or_else(|| Some(CollectionTransfer::new(waiting.pop_first()?, now)));
+        let bytes = self.advance_transfer(slot, link, &mut transfer, now, wakes);
         link.deferred_mut().begun = transfer;
         bytes
     }
@@ -106,16 +107,16 @@ impl Shard {
         slot: u16,
         link: &mut ReplicaLink,
         key: DbAndKey,
-        now_ms: u64,
+        now: UnixTime,
         wakes: &mut SendersToWake,
     ) -> bool {
         let DeferredKeys { waiting, begun } = link.deferred_mut();
         let is_deferred = waiting.remove(&key) || begun.take_if(|begun| begun.key == key).is_some();
-        let mut transfer = is_deferred.then(|| CollectionTransfer::new(key, now_ms));
+        let mut transfer = is_deferred.then(|| CollectionTransfer::new(key, now));
 
         let mut sent = 0;
         while transfer.is_some() {
-            let Some(bytes) = self.advance_transfer(slot, link, &mut transfer, now_ms, wakes) else { return false };
+            let Some(bytes) = self.advance_transfer(slot, link, &mut transfer, now, wakes) else { return false };
             sent += bytes;
             link.outgoing.allow_excess(sent);
         }
@@ -128,11 +129,11 @@ impl Shard {
         slot: u16,
         link: &mut ReplicaLink,
         transfer: &mut Option<CollectionTransfer>,
-        now_ms: u64,
+        now: UnixTime,
         wakes: &mut SendersToWake,
     ) -> Option<usize> {
         let mut bytes = 0;
-        let is_sent = link.append(now_ms, wakes, |buf| {
+        let is_sent = link.append(now, wakes, |buf| {
             let from = buf.len();
             *transfer = transfer
                 .take()
@@ -147,7 +148,7 @@ impl Shard {
     fn put_next_piece(&self, buf: &mut Vec<u8>, slot: u16, transfer: &CollectionTransfer) -> Option<usize> {
         let (db, key) = &transfer.key;
         let at = self.position(slot);
-        let head = EffectHead { slot, at, db: *db as u8, now_ms: transfer.dated_ms, write: None };
+        let head = EffectHead { slot, at, db: *db as u8, now: transfer.dated_at, write: None };
         let Some(entry) = self.db(*db).and_then(|content| content.get(key)) else {
             put_effect_words(buf, &head, &[b"DEL", key]);
             return None;
@@ -165,7 +166,7 @@ impl Shard {
             put_table_entry(buf, (slot, at.epoch, *db), entry);
             return None;
         };
-        put_value(buf, (slot, at.epoch, *db), entry, Value::Object(&first), Some(head.now_ms + 1));
+        put_value(buf, (slot, at.epoch, *db), entry, Value::Object(&first), Some(head.now + 1));
         // In a list, skip the element that was just sent. For the other types, sending it twice is harmless.
         Some(usize::from(matches!(first, Object::List(_))))
     }
@@ -193,7 +194,7 @@ fn minimal_initial_value(object: &Object) -> Option<Object> {
         }
         Object::Hash(hash) => {
             let (field, ..) = hash.iter_stored_from(0).next()?;
-            Some(build_collection(|new: &mut Hash, limits| new.insert(field, b"", 0, limits)))
+            Some(build_collection(|new: &mut Hash, limits| new.insert(field, b"", UnixTime::ZERO, limits)))
         }
         Object::Stream(stream) => Some(stream.without_entries().into_object()),
     }
@@ -224,10 +225,10 @@ fn put_elements(buf: &mut Vec<u8>, head: &EffectHead<'_>, key: &[u8], object: &O
         }
         Object::Hash(hash) => {
             let count =
-                encode_collection_piece(words, hash.iter_stored_from(from), |words, (field, value, deadline_ms)| {
+                encode_collection_piece(words, hash.iter_stored_from(from), |words, (field, value, deadline)| {
                     put_word(words, field);
                     put_word(words, value);
-                    if let Some(at) = deadline_ms.map(|ms| digits.format(ms).as_bytes()) {
+                    if let Some(at) = deadline.map(|deadline| digits.format(deadline.as_ms()).as_bytes()) {
                         put_effect_words(&mut deadlines, head, &[b"HPEXPIREAT", key, at, b"FIELDS", b"1", field]);
                     }
                 });
@@ -278,8 +279,8 @@ fn put_final_effects(buf: &mut Vec<u8>, head: &EffectHead<'_>, entry: EntryRef<'
         put_effect_words(buf, head, &[b"XSETID", key, last, b"ENTRIESADDED", added, b"MAXDELETEDID", removed]);
     }
 
-    match entry.deadline_ms() {
-        Some(deadline_ms) => put_effect_words(buf, head, &[b"PEXPIREAT", key, deadline_ms.to_string().as_bytes()]),
+    match entry.deadline() {
+        Some(deadline) => put_effect_words(buf, head, &[b"PEXPIREAT", key, deadline.to_string().as_bytes()]),
         None => put_effect_words(buf, head, &[b"PERSIST", key]),
     }
 }

@@ -5,7 +5,10 @@
 use std::collections::VecDeque;
 
 pub use rondache_common::options::Retention;
-use rondache_protocol::bus::{identity::WriteId, replicate::WriteWithReply};
+use rondache_protocol::{
+    bus::{identity::WriteId, replicate::WriteWithReply},
+    time::BootTime,
+};
 
 /// A longer reply is not stored. The client of a retry gets the error that the outcome is unknown.
 pub(crate) const REPLY_LEN_MAX: usize = 1024;
@@ -43,8 +46,8 @@ struct RecentWrite {
     slot: u16,
     has_reply: bool,
     reply_len: u32,
-    /// When this node received the write ([`Retention::now_boot_ms`]).
-    time_ms: u64,
+    /// When this node received the write ([`Retention::now`]).
+    received_at: BootTime,
 }
 
 /// The writes of one shard, oldest first.
@@ -57,7 +60,7 @@ pub(crate) struct RecentWrites {
     /// The replies of `writes`, concatenated.
     replies: VecDeque<u8>,
     /// Writes that were received before this time may have been removed.
-    forgotten_before_ms: u64,
+    forgotten_before: BootTime,
     /// The number of `put` calls left until the writes that can no longer be retried are removed.
     puts_until_sweep: usize,
 }
@@ -65,12 +68,12 @@ pub(crate) struct RecentWrites {
 impl RecentWrites {
     /// Remembers a write. Removes the oldest writes if they have expired or a limit is reached.
     pub(crate) fn put(&mut self, slot: u16, retention: Retention, write: &WriteWithReply<'_>) {
-        let Retention { now_boot_ms, kept_ms } = retention;
+        let Retention { now, kept_ms } = retention;
         let reply = write.reply.filter(|reply| reply.len() <= REPLY_LEN_MAX);
         let reply_len = reply.map_or(0, <[u8]>::len);
 
         while let Some(oldest) = self.writes.front()
-            && (oldest.time_ms + kept_ms < now_boot_ms
+            && (oldest.received_at + kept_ms < now
                 || self.writes.len() >= WRITES_PER_SHARD_MAX
                 || self.replies.len() + reply_len > REPLY_BYTES_PER_SHARD_MAX)
         {
@@ -89,7 +92,7 @@ impl RecentWrites {
             slot,
             has_reply: reply.is_some(),
             reply_len: reply_len as u32,
-            time_ms: now_boot_ms,
+            received_at: now,
         });
 
         match self.puts_until_sweep.checked_sub(1) {
@@ -128,8 +131,8 @@ impl RecentWrites {
     }
 
     /// Removes the writes that are too old, and frees the room that a past burst of writes has needed.
-    pub(crate) fn trim(&mut self, Retention { now_boot_ms, kept_ms }: Retention) {
-        while self.writes.front().is_some_and(|oldest| oldest.time_ms + kept_ms < now_boot_ms) {
+    pub(crate) fn trim(&mut self, Retention { now, kept_ms }: Retention) {
+        while self.writes.front().is_some_and(|oldest| oldest.received_at + kept_ms < now) {
             self.drop_oldest();
         }
         if self.writes.len() * 4 < self.writes.capacity() {
@@ -140,7 +143,7 @@ impl RecentWrites {
 
     fn drop_oldest(&mut self) {
         if let Some(oldest) = self.writes.pop_front() {
-            self.forgotten_before_ms = self.forgotten_before_ms.max(oldest.time_ms + 1);
+            self.forgotten_before = self.forgotten_before.max(oldest.received_at + 1);
             self.replies.drain(..oldest.reply_len as usize);
         }
     }
@@ -151,11 +154,11 @@ impl RecentWrites {
         self.writes.iter_mut().filter(|write| write.slot == slot).for_each(|write| write.slot = NO_SLOT);
     }
 
-    /// Looks up whether a write that was first sent at `tried_ms` has been executed.
-    pub(crate) fn find(&self, slot: u16, id: WriteId, tried_ms: u64) -> RetryStatus {
+    /// Looks up whether a write that was first sent at `tried_at` has been executed.
+    pub(crate) fn find(&self, slot: u16, id: WriteId, tried_at: BootTime) -> RetryStatus {
         match self.iter().find(|(remembered, _)| remembered.slot == slot && remembered.id == id) {
             Some((found, from)) => self.reply_at(found, from).map_or(RetryStatus::ReplyTooLarge, RetryStatus::Done),
-            None if tried_ms < self.forgotten_before_ms => RetryStatus::Forgotten,
+            None if tried_at < self.forgotten_before => RetryStatus::Forgotten,
             // This is a delayed duplicate: a later write's id shows that no client waits for this one any more.
             None if self.writes.iter().any(|later| later.id.rules_out_retry_of(id)) => RetryStatus::Forgotten,
             None => RetryStatus::NotExecuted,
@@ -167,15 +170,15 @@ impl RecentWrites {
         if write.id.origin != FORGOTTEN_ORIGIN {
             return self.put(slot, retention, write);
         }
-        let removed_ms = retention.now_boot_ms.saturating_sub(write.id.number);
-        self.forgotten_before_ms = self.forgotten_before_ms.max(removed_ms + 1);
+        let removed_at = retention.now.saturating_sub(write.id.number);
+        self.forgotten_before = self.forgotten_before.max(removed_at + 1);
     }
 
     /// Calls `visit` with each remembered write of the slot, for a new replica. If writes were forgotten, a marker with
     /// the age of the newest of them comes first (see `FORGOTTEN_ORIGIN`).
-    pub(crate) fn export_slot(&self, slot: u16, now_boot_ms: u64, mut visit: impl FnMut(&WriteWithReply<'_>)) {
-        if let Some(removed_ms) = self.forgotten_before_ms.checked_sub(1) {
-            let id = WriteId { origin: FORGOTTEN_ORIGIN, number: now_boot_ms.saturating_sub(removed_ms) };
+    pub(crate) fn export_slot(&self, slot: u16, now: BootTime, mut visit: impl FnMut(&WriteWithReply<'_>)) {
+        if let Some(removed_at) = self.forgotten_before.checked_sub(1) {
+            let id = WriteId { origin: FORGOTTEN_ORIGIN, number: now.ms_since(removed_at) };
             visit(&WriteWithReply { id, reply: None });
         }
         for (remembered, from) in self.iter().filter(|(remembered, _)| remembered.slot == slot) {
@@ -206,12 +209,16 @@ mod tests {
 
     const RETENTION_MS: u64 = 1000;
 
+    const fn at_ms(ms: u64) -> BootTime {
+        BootTime::from_ms(ms)
+    }
+
     const fn id(number: u64) -> WriteId {
         WriteId { origin: 1, number }
     }
 
-    const fn retention_at(now_boot_ms: u64) -> Retention {
-        Retention { now_boot_ms, kept_ms: RETENTION_MS }
+    const fn retention_at(ms: u64) -> Retention {
+        Retention { now: at_ms(ms), kept_ms: RETENTION_MS }
     }
 
     #[test]
@@ -220,9 +227,9 @@ mod tests {
         recent.put(1, retention_at(10), &WriteWithReply { id: id(1), reply: Some(b":1\r\n") });
         recent.put(1, retention_at(11), &WriteWithReply { id: id(2), reply: Some(b":2\r\n") });
         recent.put(1, retention_at(12), &WriteWithReply { id: id(3), reply: None });
-        assert_eq!(recent.find(1, id(2), 5), RetryStatus::Done(b":2\r\n".to_vec()));
-        assert_eq!(recent.find(1, id(3), 5), RetryStatus::ReplyTooLarge);
-        assert_eq!(recent.find(1, id(4), 5), RetryStatus::NotExecuted);
+        assert_eq!(recent.find(1, id(2), at_ms(5)), RetryStatus::Done(b":2\r\n".to_vec()));
+        assert_eq!(recent.find(1, id(3), at_ms(5)), RetryStatus::ReplyTooLarge);
+        assert_eq!(recent.find(1, id(4), at_ms(5)), RetryStatus::NotExecuted);
     }
 
     #[test]
@@ -232,9 +239,9 @@ mod tests {
         recent.put(2, retention_at(10), &WriteWithReply { id: id(2), reply: Some(b":2\r\n") });
         recent.forget_slot(1);
         recent.put(1, retention_at(11), &WriteWithReply { id: id(3), reply: Some(b":3\r\n") });
-        assert_eq!(recent.find(1, id(1), 5), RetryStatus::NotExecuted);
-        assert_eq!(recent.find(2, id(2), 5), RetryStatus::Done(b":2\r\n".to_vec()));
-        assert_eq!(recent.find(1, id(3), 5), RetryStatus::Done(b":3\r\n".to_vec()));
+        assert_eq!(recent.find(1, id(1), at_ms(5)), RetryStatus::NotExecuted);
+        assert_eq!(recent.find(2, id(2), at_ms(5)), RetryStatus::Done(b":2\r\n".to_vec()));
+        assert_eq!(recent.find(1, id(3), at_ms(5)), RetryStatus::Done(b":3\r\n".to_vec()));
     }
 
     #[test]
@@ -258,18 +265,18 @@ mod tests {
         }
 
         assert!(recent.writes.capacity() < 20);
-        assert_eq!(recent.find(1, blocked, 5), RetryStatus::Done(b"blocked".to_vec()));
-        assert_eq!(recent.find(1, of_idle_origin, 5), RetryStatus::Done(b"idle".to_vec()));
-        assert_eq!(recent.find(1, numbered(1, 10_000), 5), RetryStatus::Done(b"10000".to_vec()));
-        assert_eq!(recent.find(1, numbered(1, 7), 5), RetryStatus::Forgotten);
-        assert_eq!(recent.find(1, numbered(1, 10_001), 5), RetryStatus::NotExecuted);
+        assert_eq!(recent.find(1, blocked, at_ms(5)), RetryStatus::Done(b"blocked".to_vec()));
+        assert_eq!(recent.find(1, of_idle_origin, at_ms(5)), RetryStatus::Done(b"idle".to_vec()));
+        assert_eq!(recent.find(1, numbered(1, 10_000), at_ms(5)), RetryStatus::Done(b"10000".to_vec()));
+        assert_eq!(recent.find(1, numbered(1, 7), at_ms(5)), RetryStatus::Forgotten);
+        assert_eq!(recent.find(1, numbered(1, 10_001), at_ms(5)), RetryStatus::NotExecuted);
     }
 
     #[test]
     fn large_reply_is_not_stored() {
         let mut recent = RecentWrites::default();
         recent.put(1, retention_at(10), &WriteWithReply { id: id(1), reply: Some(&[b'x'; REPLY_LEN_MAX + 1]) });
-        assert_eq!(recent.find(1, id(1), 5), RetryStatus::ReplyTooLarge);
+        assert_eq!(recent.find(1, id(1), at_ms(5)), RetryStatus::ReplyTooLarge);
     }
 
     #[test]
@@ -278,8 +285,8 @@ mod tests {
         recent.put(1, retention_at(10), &WriteWithReply { id: id(1), reply: Some(b":1\r\n") });
         recent.put(1, retention_at(11 + RETENTION_MS), &WriteWithReply { id: id(2), reply: Some(b":2\r\n") });
         assert_eq!((recent.writes.len(), recent.replies.len()), (1, 4));
-        assert_eq!(recent.find(1, id(1), 10), RetryStatus::Forgotten);
-        assert_eq!(recent.find(1, id(3), 11), RetryStatus::NotExecuted);
+        assert_eq!(recent.find(1, id(1), at_ms(10)), RetryStatus::Forgotten);
+        assert_eq!(recent.find(1, id(3), at_ms(11)), RetryStatus::NotExecuted);
     }
 
     #[test]
@@ -287,10 +294,10 @@ mod tests {
         let mut recent = RecentWrites::default();
         recent.put(1, retention_at(10), &WriteWithReply { id: id(1), reply: Some(b":1\r\n") });
         recent.trim(retention_at(10 + RETENTION_MS));
-        assert_eq!(recent.find(1, id(1), 10), RetryStatus::Done(b":1\r\n".to_vec()));
+        assert_eq!(recent.find(1, id(1), at_ms(10)), RetryStatus::Done(b":1\r\n".to_vec()));
         recent.trim(retention_at(11 + RETENTION_MS));
         assert_eq!((recent.writes.capacity(), recent.replies.capacity()), (0, 0));
-        assert_eq!(recent.find(1, id(1), 10), RetryStatus::Forgotten);
+        assert_eq!(recent.find(1, id(1), at_ms(10)), RetryStatus::Forgotten);
     }
 
     #[test]
@@ -304,7 +311,7 @@ mod tests {
             );
         }
         assert_eq!(recent.replies.len(), REPLY_BYTES_PER_SHARD_MAX);
-        assert_eq!(recent.find(1, id(0), 99), RetryStatus::Forgotten);
+        assert_eq!(recent.find(1, id(0), at_ms(99)), RetryStatus::Forgotten);
     }
 
     #[test]
@@ -317,7 +324,7 @@ mod tests {
                 &WriteWithReply { id: id(number), reply: Some(b"+OK\r\n") },
             );
         }
-        assert_eq!(recent.find(1, id(0), 99), RetryStatus::Forgotten);
-        assert_eq!(recent.find(1, id(9_999_999), 101), RetryStatus::NotExecuted);
+        assert_eq!(recent.find(1, id(0), at_ms(99)), RetryStatus::Forgotten);
+        assert_eq!(recent.find(1, id(9_999_999), at_ms(101)), RetryStatus::NotExecuted);
     }
 }

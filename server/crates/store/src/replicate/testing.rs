@@ -2,9 +2,12 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use rondache_protocol::bus::{
-    identity::{Identity, NodeId},
-    replicate::{Record, Records, SlotPosition, split_frame},
+use rondache_protocol::{
+    bus::{
+        identity::{Identity, NodeId},
+        replicate::{Record, Records, SlotPosition, split_frame},
+    },
+    time::UnixTime,
 };
 
 use super::{
@@ -16,7 +19,7 @@ use super::{
 use crate::{DATABASES, SHARDS, Store, entry::Value, object::Object};
 
 /// Maps `(database, key)` to `(digest, deadline)`. The digest covers the value and the scan order of its members.
-pub type KeyDigests = BTreeMap<(usize, Vec<u8>), (u128, Option<u64>)>;
+pub type KeyDigests = BTreeMap<(usize, Vec<u8>), (u128, Option<UnixTime>)>;
 
 /// The digest and deadline of each key in a slot, in all databases.
 pub fn slot_key_digests(store: &Store, slot: u16) -> KeyDigests {
@@ -28,7 +31,8 @@ pub fn slot_key_digests(store: &Store, slot: u16) -> KeyDigests {
         while let Some(position) = next {
             next = table.scan(position, |entry| {
                 if shard.database(db).slot_of(entry.key()) == slot {
-                    let value = (digest_value(entry, 0) ^ digest_scan_order(entry.value()), entry.deadline_ms());
+                    let value =
+                        (digest_value(entry, UnixTime::ZERO) ^ digest_scan_order(entry.value()), entry.deadline());
                     content.insert((db, entry.key().to_vec()), value);
                 }
             });
@@ -45,7 +49,7 @@ fn digest_scan_order(value: Value<'_>) -> u128 {
         Value::Flat(flat) => return digest_scan_order(Value::Object(&flat.to_object())),
         Value::Object(Object::Set(set)) => set.scan(0, usize::MAX, |item| add(item.as_bytes(&mut itoa::Buffer::new()))),
         Value::Object(Object::ZSet(zset)) => zset.scan(0, usize::MAX, |member, _| add(member)),
-        Value::Object(Object::Hash(hash)) => hash.scan(0, usize::MAX, 0, |field, _| add(field)),
+        Value::Object(Object::Hash(hash)) => hash.scan(0, usize::MAX, UnixTime::ZERO, |field, _| add(field)),
         _ => 0,
     };
     digest

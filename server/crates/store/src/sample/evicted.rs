@@ -5,6 +5,7 @@
 //! miss a single queue.
 
 use parking_lot::Mutex;
+use rondache_protocol::time::UnixTime;
 
 use super::families::{family_prefix, parent_prefix};
 use crate::{Store, entry::EntryRef, object::Kind};
@@ -28,7 +29,7 @@ pub struct EvictedPrefix {
     /// The keys' database.
     pub db: usize,
     is_merged: bool,
-    last_ms: u64,
+    last_at: UnixTime,
 }
 
 /// The memory of the keys with a prefix, as a share of that of all owned keys.
@@ -57,7 +58,7 @@ fn prefix_of(key: &[u8]) -> &str {
 
 impl EvictedCollections {
     #[inline(never)]
-    fn record(&self, db: usize, key: &[u8], kind: Kind, now_ms: u64) {
+    fn record(&self, db: usize, key: &[u8], kind: Kind, now: UnixTime) {
         let prefix = prefix_of(key);
         let is_alike = |it: &EvictedPrefix| it.kind == kind && it.db == db;
         let covers_key = |it: &EvictedPrefix| it.prefix == prefix || it.is_merged && prefix.starts_with(&it.prefix);
@@ -65,7 +66,7 @@ impl EvictedCollections {
 
         let mut known = self.0.lock();
         if let Some(found) = known.iter_mut().find(|it| is_alike(it) && covers_key(it)) {
-            found.last_ms = now_ms;
+            found.last_at = now;
             return;
         }
 
@@ -75,29 +76,29 @@ impl EvictedCollections {
         if let Some(parent) = crowded_parent {
             known.retain(|it| !is_below(it, parent));
         } else if known.len() == PREFIXES_MAX {
-            known.sort_unstable_by_key(|it| std::cmp::Reverse(it.last_ms));
+            known.sort_unstable_by_key(|it| std::cmp::Reverse(it.last_at));
             known.pop();
         }
 
         let prefix = crowded_parent.unwrap_or(prefix).to_owned();
-        known.push(EvictedPrefix { prefix, kind, db, is_merged: crowded_parent.is_some(), last_ms: now_ms });
+        known.push(EvictedPrefix { prefix, kind, db, is_merged: crowded_parent.is_some(), last_at: now });
     }
 }
 
 impl Store {
     /// Records an evicted key if it may have been more than a cached value.
     #[inline]
-    pub(crate) fn note_eviction(&self, db: usize, entry: EntryRef<'_>, now_ms: u64) {
+    pub(crate) fn note_eviction(&self, db: usize, entry: EntryRef<'_>, now: UnixTime) {
         if is_string_or_hash(entry) {
             self.evictor.note_evicted_value(entry);
         } else {
-            self.sampler.evicted.record(db, entry.key(), entry.value().kind(), now_ms);
+            self.sampler.evicted.record(db, entry.key(), entry.value().kind(), now);
         }
     }
 
     /// The prefixes whose collections were evicted in the last hour.
-    pub fn evicted_prefixes(&self, now_ms: u64) -> Vec<EvictedPrefix> {
-        self.sampler.evicted.0.lock().iter().filter(|it| now_ms < it.last_ms + REPORTED_FOR_MS).cloned().collect()
+    pub fn evicted_prefixes(&self, now: UnixTime) -> Vec<EvictedPrefix> {
+        self.sampler.evicted.0.lock().iter().filter(|it| now < it.last_at + REPORTED_FOR_MS).cloned().collect()
     }
 
     /// Estimates the memory of each prefix from the sample. `None`: a long command holds a shard. The caller must not

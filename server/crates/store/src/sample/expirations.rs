@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use rondache_common::sample::{Expirations, ExpiringKey};
-use rondache_protocol::tables::Freshness;
+use rondache_protocol::{tables::Freshness, time::UnixTime};
 
 use super::{
     miniatures::KeyId,
@@ -60,10 +60,10 @@ fn may_end_early(entry: EntryRef<'_>) -> bool {
 }
 
 /// Whether the entry is a small hash with only integers, as rate limits use.
-fn is_hash_of_counters(entry: EntryRef<'_>, now_ms: u64) -> bool {
+fn is_hash_of_counters(entry: EntryRef<'_>, now: UnixTime) -> bool {
     const BYTES_MAX: usize = 256;
     let is_small = matches!(entry.value(), Value::Flat(_)) && entry.memory_usage() <= BYTES_MAX;
-    let has_only_integers = |hash: &Hash| hash.iter(now_ms).all(|(_, value)| number::parse_i64(value).is_some());
+    let has_only_integers = |hash: &Hash| hash.iter(now).all(|(_, value)| number::parse_i64(value).is_some());
     is_small && entry.value().as_typed::<Hash>().is_ok_and(|hash| has_only_integers(&hash))
 }
 
@@ -83,8 +83,8 @@ fn is_flag(entry: EntryRef<'_>) -> bool {
 }
 
 /// Whether a value looks like that of a marker or a counter.
-fn looks_like_marker(entry: EntryRef<'_>, now_ms: u64) -> bool {
-    !may_be_cached_value(entry) || is_flag(entry) || is_hash_of_counters(entry, now_ms)
+fn looks_like_marker(entry: EntryRef<'_>, now: UnixTime) -> bool {
+    !may_be_cached_value(entry) || is_flag(entry) || is_hash_of_counters(entry, now)
 }
 
 impl Store {
@@ -97,19 +97,19 @@ impl Store {
         &self,
         rules: &Rules,
         purpose_of: &dyn Fn(usize, &[u8]) -> KeyPurpose,
-        now_ms: u64,
+        now: UnixTime,
     ) -> Vec<Expirations> {
         if self.sampler.state.lock().miniatures.stored_keys().all(|key| key.ttl_ms == 0) {
             return Vec::new();
         }
 
         let mut freshness_reader = FreshnessReader::new();
-        let age_ms = |at_ms: u32| u32::try_from((now_ms as u32).wrapping_sub(at_ms).cast_signed()).unwrap_or(0);
+        let age_ms = |at_ms: u32| u32::try_from((now.as_ms() as u32).wrapping_sub(at_ms).cast_signed()).unwrap_or(0);
         let mut families = BTreeMap::<u8, ScannedFamily>::new();
         self.scan_sampled_keys(&mut |db, hash, entry| {
-            let Some(deadline_ms) = entry.deadline_ms().filter(|_| may_end_early(entry)) else { return };
+            let Some(deadline) = entry.deadline().filter(|_| may_end_early(entry)) else { return };
             let purpose = purpose_of(db, entry.key());
-            let is_marker = purpose == KeyPurpose::Unknown && looks_like_marker(entry, now_ms);
+            let is_marker = purpose == KeyPurpose::Unknown && looks_like_marker(entry, now);
             let is_exempt = purpose == KeyPurpose::Exempt || is_marker;
 
             let miniatures = &self.sampler.state.lock().miniatures;
@@ -122,18 +122,18 @@ impl Store {
             scanned.has_cached_values |= !is_exempt;
 
             let freshness = freshness_reader.read(entry, key.family);
-            let expiry_ms = freshness.map_or(deadline_ms, |fresh| fresh.until_ms.min(deadline_ms));
-            if is_exempt || is_stamp(entry) || expiry_ms > now_ms + HORIZON_MS {
+            let expiry = freshness.map_or(deadline, |fresh| fresh.until.min(deadline));
+            if is_exempt || is_stamp(entry) || expiry > now + HORIZON_MS {
                 return;
             }
 
             let can_load_early = entry.marks().is_empty() && entry.value().as_string().is_some();
             let rule = rules.protecting_rule(db, entry.key()).filter(|_| can_load_early);
-            let due_ms = deadline_ms.saturating_sub(rule.map_or(0, |rule| rule.early_ms(hash))).min(expiry_ms);
-            let written_ms = age_ms((deadline_ms as u32).wrapping_sub(key.ttl_ms));
+            let due_at = deadline.saturating_sub(rule.map_or(0, |rule| rule.early_ms(hash))).min(expiry);
+            let written_ms = age_ms((deadline.as_ms() as u32).wrapping_sub(key.ttl_ms));
             let idle_ms = key.read_ms.map(age_ms).filter(|ms| ms + RENEWAL_MS_MAX < written_ms.min(KEY_IDLE_MS_MAX));
             let expiring = ExpiringKey {
-                due_ms,
+                due_at,
                 ttl_ms: freshness.map_or(key.ttl_ms, Freshness::ttl_ms),
                 idle_ms,
                 can_load_early: can_load_early && freshness.is_none(),
@@ -150,7 +150,7 @@ impl Store {
             // Look at the family as of its last read, so that a pause of its clients changes nothing.
             let pause_ms = keys.iter().filter_map(|(key, _)| key.idle_ms).min().filter(|ms| *ms < FAMILY_IDLE_MS_MAX);
             let writes = keys.iter().filter(|(_, ms)| *ms < pause_ms.unwrap_or(0) + WRITES_WINDOW_S * 1000).count();
-            let keys = keys.iter().map(|(key, _)| *key).filter(|key| key.due_ms > now_ms);
+            let keys = keys.iter().map(|(key, _)| *key).filter(|key| key.due_at > now);
             let prefix = self.sampler.state.lock().families.prefix(family).to_owned();
 
             let exempt_part = is_mixed.then(|| Expirations {

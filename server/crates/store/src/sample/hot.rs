@@ -1,6 +1,7 @@
 //! The keys that are read most, by Space-Saving (Metwally et al., ICDT 2005) over a sample of the reads.
 
 pub use rondache_common::sample::HotKey;
+use rondache_protocol::time::UnixTime;
 
 use super::miniatures::KeyId;
 
@@ -29,7 +30,7 @@ struct Counter {
 #[derive(Debug, Default)]
 pub(super) struct HotKeys {
     counters: Vec<Counter>,
-    began_ms: u64,
+    began_at: UnixTime,
     latest: Vec<HotKey>,
 }
 
@@ -50,8 +51,8 @@ impl HotKeys {
     }
 
     /// Once per `WINDOW_MS`, stores the most read keys in `latest`, and clears the counters.
-    pub(super) fn rotate_window_if_due(&mut self, now_ms: u64) {
-        let elapsed_ms = now_ms.abs_diff(self.began_ms);
+    pub(super) fn rotate_window_if_due(&mut self, now: UnixTime) {
+        let elapsed_ms = now.abs_diff(self.began_at);
         if elapsed_ms < WINDOW_MS {
             return;
         }
@@ -63,7 +64,7 @@ impl HotKeys {
             reads_per_s: (reads * 1000).div_ceil(elapsed_ms),
         });
         self.latest = hot.collect();
-        self.began_ms = now_ms;
+        self.began_at = now;
     }
 
     pub(super) fn clear(&mut self) {

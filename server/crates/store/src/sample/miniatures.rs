@@ -13,6 +13,7 @@ use std::collections::VecDeque;
 
 use hashbrown::HashTable;
 pub use rondache_common::sample::{SIMULATED_SIZES, UNLIMITED_SIZE_INDEX};
+use rondache_protocol::time::UnixTime;
 
 use super::families::MissCause;
 use crate::{
@@ -79,7 +80,7 @@ impl KeyId {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SizeAndDeadline {
     pub(super) bytes: u32,
-    pub(super) deadline_ms: Option<u64>,
+    pub(super) deadline: Option<UnixTime>,
 }
 
 /// The facts about a sampled key that its family's statistics need.
@@ -98,7 +99,7 @@ struct SampledKeyRecord {
     bytes: u32,
     /// The key's TTL, or 0 if it has none.
     ttl_ms: u32,
-    /// The deadline in the real cache.
+    /// The low bits of the deadline in the real cache.
     deadline_ms: u32,
     /// The time of the last hit in the real cache. 0: there was none.
     read_ms: u32,
@@ -330,15 +331,15 @@ impl Miniatures {
         at: usize,
         found: Option<impl FnOnce() -> SizeAndDeadline>,
         touch: bool,
-        now_ms: u64,
+        now: UnixTime,
     ) -> MiniatureMask {
         let is_hit = found.is_some();
         match found {
-            Some(found) => self.mark_stored(at, found, now_ms),
+            Some(found) => self.mark_stored(at, found, now),
             None => self.mark_not_stored(at),
         }
 
-        self.remove_if_expired(at, now_ms);
+        self.remove_if_expired(at, now);
         if touch {
             self.touch(at, ALL_MINIATURES);
         }
@@ -348,9 +349,9 @@ impl Miniatures {
         record.is_recent = true;
         record.loading = missed;
         if is_hit {
-            record.read_ms = now_ms as u32;
+            record.read_ms = now.as_ms() as u32;
             record.loading = ALL_MINIATURES;
-            let deadline_ms = (now_ms as u32).wrapping_add(record.ttl_ms);
+            let deadline_ms = (now.as_ms() as u32).wrapping_add(record.ttl_ms);
             miniature_indexes(missed).for_each(|size| self.admit(at, size, deadline_ms));
         }
         missed
@@ -364,10 +365,10 @@ impl Miniatures {
 
     /// Records that the real cache holds the key. If that was not known, simulates a write of the key.
     #[inline]
-    pub(super) fn mark_stored(&mut self, at: usize, found: impl FnOnce() -> SizeAndDeadline, now_ms: u64) {
+    pub(super) fn mark_stored(&mut self, at: usize, found: impl FnOnce() -> SizeAndDeadline, now: UnixTime) {
         self.records[at].scans_since_seen = 0;
         if !self.records[at].is_stored {
-            self.simulate_write(at, found(), false, now_ms);
+            self.simulate_write(at, found(), false, now);
         }
     }
 
@@ -375,16 +376,15 @@ impl Miniatures {
     pub(super) fn simulate_write(
         &mut self,
         at: usize,
-        SizeAndDeadline { bytes, deadline_ms }: SizeAndDeadline,
+        SizeAndDeadline { bytes, deadline }: SizeAndDeadline,
         touch: bool,
-        now_ms: u64,
+        now: UnixTime,
     ) {
-        self.remove_if_expired(at, now_ms);
+        self.remove_if_expired(at, now);
 
-        let ttl_ms =
-            deadline_ms.map_or(0, |deadline_ms| deadline_ms.saturating_sub(now_ms).clamp(1, TTL_MS_MAX) as u32);
-        let ends_ms = (now_ms as u32).wrapping_add(ttl_ms);
-        let deadline_ms = deadline_ms.unwrap_or(0) as u32;
+        let ttl_ms = deadline.map_or(0, |deadline| deadline.ms_since(now).clamp(1, TTL_MS_MAX) as u32);
+        let ends_ms = (now.as_ms() as u32).wrapping_add(ttl_ms);
+        let deadline_ms = deadline.map_or(0, UnixTime::as_ms) as u32;
 
         let record = &mut self.records[at];
         let was_stored = std::mem::replace(&mut record.is_stored, true);
@@ -449,15 +449,15 @@ impl Miniatures {
         }
     }
 
-    pub(super) fn remove_all_expired(&mut self, now_ms: u64) {
-        (0..self.records.len()).for_each(|at| self.remove_if_expired(at, now_ms));
+    pub(super) fn remove_all_expired(&mut self, now: UnixTime) {
+        (0..self.records.len()).for_each(|at| self.remove_if_expired(at, now));
     }
 
     #[inline]
-    fn remove_if_expired(&mut self, at: usize, now_ms: u64) {
+    fn remove_if_expired(&mut self, at: usize, now: UnixTime) {
         let record = &self.records[at];
         if record.ttl_ms != 0 && record.present != 0 {
-            let is_over = |size: usize| record.times[size].wrapping_sub(now_ms as u32).cast_signed() <= 0;
+            let is_over = |size: usize| record.times[size].wrapping_sub(now.as_ms() as u32).cast_signed() <= 0;
             let over = (0..SIMULATED_SIZES).fold(0, |over, size| over | MiniatureMask::from(is_over(size)) << size);
             if over & record.present != 0 {
                 self.remove(at, over, MissCause::Expired);

@@ -32,6 +32,7 @@ use std::{
 use crossbeam_utils::CachePadded;
 use parking_lot::Mutex;
 pub use rondache_common::sample::{Expirations, SimulatedMisses};
+use rondache_protocol::time::UnixTime;
 
 use self::{
     evicted::EvictedCollections,
@@ -110,7 +111,7 @@ struct SamplerState {
     /// Since the last tick: requests for sampled keys, and sampled reads.
     events: u32,
     reads: u32,
-    resized_ms: u64,
+    resized_at: UnixTime,
 }
 
 /// The settings and the time that the node passes to its sampler at each tick.
@@ -122,8 +123,8 @@ pub struct SamplerInputs {
     pub rooms: [f64; SIMULATED_SIZES],
     /// How keys are evicted.
     pub policy: Policy,
-    /// Unix time in ms.
-    pub now_ms: u64,
+    /// The present time.
+    pub now: UnixTime,
 }
 
 impl Default for Sampler {
@@ -164,13 +165,13 @@ impl Sampler {
 
         let threshold = self.threshold.load(Relaxed);
         if events > EVENTS_PER_TICK_MAX {
-            self.resize_key_sample(state, threshold / 2, conditions.now_ms);
+            self.resize_key_sample(state, threshold / 2, conditions.now);
         } else if events < EVENTS_PER_TICK_MAX / 4
             && state.miniatures.can_double_sample()
             && threshold < HASH_THRESHOLD_MAX
-            && conditions.now_ms.abs_diff(state.resized_ms) > GROWTH_PAUSE_MS
+            && conditions.now.abs_diff(state.resized_at) > GROWTH_PAUSE_MS
         {
-            self.resize_key_sample(state, HASH_THRESHOLD_MAX.min(2 * threshold), conditions.now_ms);
+            self.resize_key_sample(state, HASH_THRESHOLD_MAX.min(2 * threshold), conditions.now);
         }
 
         if reads < TARGET_SAMPLED_READS_PER_TICK / 4 {
@@ -178,18 +179,18 @@ impl Sampler {
         }
 
         if events > 0 {
-            state.miniatures.remove_all_expired(conditions.now_ms);
+            state.miniatures.remove_all_expired(conditions.now);
         }
         state.miniatures.configure(conditions.policy, &conditions.rooms);
-        state.hot.rotate_window_if_due(conditions.now_ms);
+        state.hot.rotate_window_if_due(conditions.now);
     }
 
-    fn resize_key_sample(&self, state: &mut SamplerState, threshold: u32, now_ms: u64) {
+    fn resize_key_sample(&self, state: &mut SamplerState, threshold: u32, now: UnixTime) {
         let before = self.threshold.swap(threshold.max(1), Relaxed);
         state
             .miniatures
             .scale_capacities(f64::from(threshold.max(1)) / f64::from(before), |id| self.is_sampled(id.hash()));
-        state.resized_ms = now_ms;
+        state.resized_at = now;
     }
 
     /// Begins a new period, and drops the counts of the older one. Reports cover the present and the previous period.
@@ -244,12 +245,12 @@ impl Sampler {
 
     /// Returns the index of a sampled key's record, and creates the record if needed. That may shrink the sample.
     /// `None`: the key is no longer in the sample, or no record is free.
-    fn find_or_add_record(&self, state: &mut SamplerState, id: KeyId, key: &[u8], now_ms: u64) -> Option<usize> {
+    fn find_or_add_record(&self, state: &mut SamplerState, id: KeyId, key: &[u8], now: UnixTime) -> Option<usize> {
         if let Some(at) = state.miniatures.find(id) {
             return Some(at);
         }
         while state.miniatures.should_shrink_sample() && self.threshold.load(Relaxed) > 1 {
-            self.resize_key_sample(state, self.threshold.load(Relaxed) / 4 * 3, now_ms);
+            self.resize_key_sample(state, self.threshold.load(Relaxed) / 4 * 3, now);
         }
         let family = self.is_sampled(id.hash()).then(|| state.family_of(key, false))?;
         state.miniatures.add(id, family)
@@ -286,7 +287,7 @@ fn size_and_deadline(entry: EntryRef<'_>) -> SizeAndDeadline {
     };
     SizeAndDeadline {
         bytes: u32::try_from(bytes + TABLE_OVERHEAD_BYTES).unwrap_or(u32::MAX),
-        deadline_ms: entry.deadline_ms(),
+        deadline: entry.deadline(),
     }
 }
 
@@ -304,7 +305,7 @@ impl Keyspace<'_> {
 
     /// Records a miss for the detection of stampedes, and in the samples if the read or its key is sampled.
     pub(crate) fn sample_miss(&self, key: &Key<'_>, touch: bool, count: u64) {
-        let is_repeated = self.store().latest_miss(key).note_miss(key.hash, self.now_ms());
+        let is_repeated = self.store().latest_miss(key).note_miss(key.hash, self.now());
         // Do not sample a protected key's miss if the key was just missed before. This client waits for the first
         // client's load and then reads again, and that read is counted.
         if !(is_repeated && self.is_protected(key)) {
@@ -336,7 +337,7 @@ impl Keyspace<'_> {
 
     fn cause_of_reload(&self, key: &Key<'_>) -> MissCause {
         let is_invalidated = self.peek(key).is_none_or(|entry| {
-            entry.marks().contains(Marks::IN_DOUBT) || tables::is_far_from_expiry(entry, self.now_ms())
+            entry.marks().contains(Marks::IN_DOUBT) || tables::is_far_from_expiry(entry, self.now())
         });
         if is_invalidated { MissCause::Deleted } else { MissCause::Expired }
     }
@@ -369,12 +370,12 @@ impl Keyspace<'_> {
         }
 
         state.events = state.events.saturating_add(1);
-        let Some(at) = sampler.find_or_add_record(state, id, key.bytes, command_context.now_ms) else { return };
+        let Some(at) = sampler.find_or_add_record(state, id, key.bytes, command_context.now) else { return };
         let missed = state.miniatures.simulate_read(
             at,
             found.map(|entry| move || size_and_deadline(entry)),
             touch,
-            command_context.now_ms,
+            command_context.now,
         );
 
         if missed != 0 {
@@ -391,7 +392,7 @@ impl Keyspace<'_> {
     #[inline]
     pub(crate) fn sample_change(&self, key: &Key<'_>, class: EventClass, event: &str) {
         let latest_miss = self.store().latest_miss(key);
-        if latest_miss.matches_hash(key.hash) && event == "set" && latest_miss.note_load(self.now_ms()) {
+        if latest_miss.matches_hash(key.hash) && event == "set" && latest_miss.note_load(self.now()) {
             self.record_stampede(key);
         }
         if self.store().sampler.is_sampled(key.hash) && self.command_context.role == ExpiryRole::Owner {
@@ -402,7 +403,7 @@ impl Keyspace<'_> {
     #[cold]
     fn record_stampede(&self, key: &Key<'_>) {
         if let Some(rule) = self.rule_of(key) {
-            rule.tally.symptoms.note_stampede(self.now_ms());
+            rule.tally.symptoms.note_stampede(self.now());
         }
 
         if let Some(mut state) =
@@ -416,7 +417,7 @@ impl Keyspace<'_> {
     #[inline(never)]
     fn record_change(&self, key: &Key<'_>, class: EventClass) {
         let sampler = &self.store().sampler;
-        let now_ms = self.now_ms();
+        let now = self.now();
         let found = self.peek_including_expired(key).map(size_and_deadline);
         let Some(mut state) = sampler.state.try_lock() else { return };
         let state = &mut *state;
@@ -424,8 +425,8 @@ impl Keyspace<'_> {
         state.events = state.events.saturating_add(1);
 
         if let Some(found) = found {
-            if let Some(at) = sampler.find_or_add_record(state, id, key.bytes, now_ms) {
-                state.miniatures.simulate_write(at, found, true, now_ms);
+            if let Some(at) = sampler.find_or_add_record(state, id, key.bytes, now) {
+                state.miniatures.simulate_write(at, found, true, now);
             }
         } else if let Some(at) = state.miniatures.find(id) {
             // Apply only a client's deletion to the simulated caches. They evict and expire keys on their own.
@@ -455,15 +456,15 @@ impl Store {
 
     /// Corrects the sample by scanning the keys that the node owns. The sample misses changes when its lock is busy,
     /// and when slots move. Gives up if a long command holds a shard. The caller must not hold any shard.
-    pub fn reconcile_sample_with_keys(&self, now_ms: u64) {
+    pub fn reconcile_sample_with_keys(&self, now: UnixTime) {
         let mut has_java_keys = false;
         let is_complete = self.scan_sampled_keys(&mut |db, hash, entry| {
             has_java_keys |= entry.key().starts_with(JAVA_STREAM_HEADER);
 
             let found = size_and_deadline(entry);
             let state = &mut *self.sampler.state.lock();
-            if let Some(at) = self.sampler.find_or_add_record(state, KeyId::new(hash, db), entry.key(), now_ms) {
-                state.miniatures.mark_stored(at, || found, now_ms);
+            if let Some(at) = self.sampler.find_or_add_record(state, KeyId::new(hash, db), entry.key(), now) {
+                state.miniatures.mark_stored(at, || found, now);
             }
         });
         if is_complete {

@@ -3,7 +3,10 @@
 
 use std::borrow::Cow;
 
-use rondache_protocol::tables::{self, Freshness};
+use rondache_protocol::{
+    tables::{self, Freshness},
+    time::UnixTime,
+};
 
 use crate::entry::EntryRef;
 
@@ -20,8 +23,8 @@ fn freshness_of(entry: EntryRef<'_>) -> Option<Freshness> {
 }
 
 /// Whether a table's value has over a tenth of its TTL left. Its load is then no early one: a tag was invalidated.
-pub(super) fn is_far_from_expiry(entry: EntryRef<'_>, now_ms: u64) -> bool {
-    freshness_of(entry).is_some_and(|fresh| fresh.until_ms > now_ms + u64::from(fresh.ttl_ms() / 10))
+pub(super) fn is_far_from_expiry(entry: EntryRef<'_>, now: UnixTime) -> bool {
+    freshness_of(entry).is_some_and(|fresh| fresh.until > now + u64::from(fresh.ttl_ms() / 10))
 }
 
 /// Whether the entry is a tag's stamp. Loads extend its TTL, so that it outlasts the tagged values.

@@ -16,7 +16,7 @@ struct Cache {
     store: Store,
     len: usize,
     len_max: usize,
-    now_ms: u64,
+    now: UnixTime,
     misses: u64,
     rng: fastrand::Rng,
 }
@@ -25,27 +25,26 @@ impl Cache {
     fn new(len_max: usize) -> Self {
         let store = Store::new(1);
         store.set_evicting(true, Scope::All);
-        Self { store, len: 0, len_max, now_ms: 1_000_000, misses: 0, rng: fastrand::Rng::with_seed(2) }
+        Self { store, len: 0, len_max, now: UnixTime::from_ms(1_000_000), misses: 0, rng: fastrand::Rng::with_seed(2) }
     }
 
     fn with_key<R>(&mut self, name: &str, work: impl FnOnce(&mut Keyspace<'_>, &Key<'_>) -> R) -> R {
-        self.now_ms += 1;
-        if self.now_ms.is_multiple_of(100) {
+        self.now += 1;
+        if self.now.as_ms().is_multiple_of(100) {
             self.len = (0..SHARDS).map(|shard| self.store.lock(shard).len()).sum();
             let rooms = CAPACITY_FACTORS.map(|room| room * self.len_max as f64 / self.len.max(1) as f64);
             let limit_bytes = LIMIT_BYTES;
             let policy = Policy::default();
-            let now_ms = self.now_ms;
-            self.store.sampler.tick(&SamplerInputs { limit_bytes, rooms, policy, now_ms });
+            let now = self.now;
+            self.store.sampler.tick(&SamplerInputs { limit_bytes, rooms, policy, now });
 
-            let mut ks = Keyspace::new(&self.store, &NoObserver, CommandContext::background_at(now_ms));
+            let mut ks = Keyspace::new(&self.store, &NoObserver, CommandContext::background_at(now));
             let mut sweeper = crate::expire::Sweeper::default();
             while !sweeper.step(&mut ks).ends_round {}
             self.len -= ks.counts().expired as usize;
         }
 
-        let command_context =
-            CommandContext { touch: true, client_id: 1, ..CommandContext::background_at(self.now_ms) };
+        let command_context = CommandContext { touch: true, client_id: 1, ..CommandContext::background_at(self.now) };
         let options = Options { random: self.rng.u64(..), ..Options::default() };
         let mut ks = Keyspace::with_options(&self.store, &NoObserver, command_context, options);
         while self.len > self.len_max && ks.evict_s3fifo(Candidates::ALL, &mut self.rng) {
@@ -65,7 +64,7 @@ impl Cache {
 
     fn set(&mut self, name: &str, ttl_ms: Option<u64>) {
         self.with_key(name, |ks, key| {
-            ks.put_string(key, &[0; 100], ttl_ms.map_or(Ttl::Clear, |ttl_ms| Ttl::At(ks.now_ms() + ttl_ms)));
+            ks.put_string(key, &[0; 100], ttl_ms.map_or(Ttl::Clear, |ttl_ms| Ttl::At(ks.now() + ttl_ms)));
             ks.notify_change(key, EventClass::STRING, "set");
         });
         self.len += 1;
@@ -157,11 +156,11 @@ fn census_finds_keys_that_came_and_went_without_a_command() {
     let names = || (0..2000).map(|number| format!("key:{number}"));
     names().for_each(|name| cache.with_key(&name, |ks, key| ks.put_string(key, b"v", Ttl::Clear)));
     assert_eq!(cache.family("key:").keys, 0);
-    cache.store.reconcile_sample_with_keys(cache.now_ms);
+    cache.store.reconcile_sample_with_keys(cache.now);
     let family = cache.family("key:");
     assert!((1600..2400).contains(&family.keys) && family.keys_never_read == family.keys, "{family:?}");
     names().for_each(|name| _ = cache.with_key(&name, |ks, key| ks.take(key)));
-    (0..2).for_each(|_| cache.store.reconcile_sample_with_keys(cache.now_ms));
+    (0..2).for_each(|_| cache.store.reconcile_sample_with_keys(cache.now));
     assert_eq!(cache.family("key:").keys, 0);
 }
 

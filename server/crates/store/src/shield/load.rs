@@ -509,13 +509,15 @@ fn saturate_to_u16(ms: u32) -> u16 {
 
 #[cfg(test)]
 mod tests {
+    use rondache_protocol::time::UnixTime;
+
     use super::*;
 
     const TIMES: RuleTimes = RuleTimes { lease_ms: 3000, wait_ms: 500, lag_ms: 0 };
     const READER: Reader = Reader { id: 1, wait_ms: 500, blocks: true, has_token: false };
 
     fn at(ms: u64) -> WrappingTime {
-        WrappingTime::from_unix_ms(1_700_000_000_000 + ms)
+        WrappingTime::from_unix(UnixTime::from_ms(1_700_000_000_000 + ms))
     }
 
     /// A client reads the missing key.
@@ -540,8 +542,8 @@ mod tests {
 
     #[test]
     fn moment_before_the_low_bits_start_again_is_earlier() {
-        let before = WrappingTime::from_unix_ms((7 << 32) - 10);
-        let after = WrappingTime::from_unix_ms((7 << 32) + 20);
+        let before = WrappingTime::from_unix(UnixTime::from_ms((7 << 32) - 10));
+        let after = WrappingTime::from_unix(UnixTime::from_ms((7 << 32) + 20));
         assert!(after.is_after(before) && !before.is_after(after));
         assert_eq!((after.since_ms(before), before.since_ms(after)), (30, 0));
         assert!(!WrappingTime::NEVER.is_within(u32::MAX, after) && after.is_after(WrappingTime::NEVER));

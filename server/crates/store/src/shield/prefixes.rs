@@ -9,6 +9,7 @@ use std::{
 };
 
 use parking_lot::RwLock;
+use rondache_protocol::time::UnixTime;
 
 use super::{
     load::{LoadRecord, WrappingTime},
@@ -45,7 +46,7 @@ impl Prefix {
 struct Invalidation {
     /// How many invalidations came before this one.
     number: u64,
-    at_ms: u64,
+    time: UnixTime,
 }
 
 #[derive(Debug, Default)]
@@ -58,7 +59,7 @@ struct History {
 }
 
 impl History {
-    fn push(&mut self, prefix: Prefix, at_ms: u64) {
+    fn push(&mut self, prefix: Prefix, time: UnixTime) {
         if self.recent.len() == PREFIXES_MAX
             && let Some((oldest, invalidation)) = self.recent.pop_back()
         {
@@ -68,7 +69,7 @@ impl History {
             self.merge_most_similar();
         }
 
-        self.recent.push_front((prefix, Invalidation { number: self.count, at_ms }));
+        self.recent.push_front((prefix, Invalidation { number: self.count, time }));
         self.count += 1;
     }
 
@@ -93,8 +94,8 @@ impl History {
     }
 
     /// The number from which a record must apply invalidations to see all those of the last `lag_ms`.
-    fn first_number_within(&self, lag_ms: u32, now_ms: u64) -> u64 {
-        let is_within = |invalidation: &Invalidation| invalidation.at_ms + u64::from(lag_ms) > now_ms;
+    fn first_number_within(&self, lag_ms: u32, now: UnixTime) -> u64 {
+        let is_within = |invalidation: &Invalidation| invalidation.time + u64::from(lag_ms) > now;
         let recent = self.recent.partition_point(|(_, invalidation)| is_within(invalidation));
         let first_recent = self.count - recent as u64;
         if recent < PREFIXES_MAX {
@@ -128,17 +129,17 @@ pub(crate) struct InvalidatedPrefixes {
 
 impl InvalidatedPrefixes {
     /// Records that an invalidation begins.
-    pub(crate) fn add(&self, db: usize, prefix: &[u8], at_ms: u64) {
+    pub(crate) fn add(&self, db: usize, prefix: &[u8], time: UnixTime) {
         let mut history = self.history.write();
-        history.push(Prefix { db, bytes: prefix[..prefix.len().min(PREFIX_LEN_MAX)].into() }, at_ms);
+        history.push(Prefix { db, bytes: prefix[..prefix.len().min(PREFIX_LEN_MAX)].into() }, time);
         self.last.store(history.count as u32, Ordering::Release);
     }
 
     /// Creates a load record: see [`LoadRecord::new`]. Invalidations within the last `LAG` will still be applied to it.
-    pub(crate) fn new_load_record(&self, random: u32, lag_ms: u32, now_ms: u64) -> LoadRecord {
+    pub(crate) fn new_load_record(&self, random: u32, lag_ms: u32, now: UnixTime) -> LoadRecord {
         let mut load = LoadRecord::new(random);
         load.invalidation = if lag_ms > 0 {
-            self.history.read().first_number_within(lag_ms, now_ms) as u32
+            self.history.read().first_number_within(lag_ms, now) as u32
         } else {
             self.last.load(Ordering::Acquire)
         };
@@ -156,7 +157,7 @@ impl InvalidatedPrefixes {
         let missed = last.wrapping_sub(std::mem::replace(&mut load.invalidation, last));
 
         if let Some(invalidation) = history.newest_covering(missed, db, key) {
-            load.note_change(times, WrappingTime::from_unix_ms(invalidation.at_ms));
+            load.note_change(times, WrappingTime::from_unix(invalidation.time));
         }
     }
 }
@@ -168,14 +169,14 @@ mod tests {
     #[test]
     fn flood_of_invalidations_loses_none_and_spares_other_prefixes() {
         let mut history = History::default();
-        history.push(Prefix { db: 0, bytes: Box::default() }, 0);
+        history.push(Prefix { db: 0, bytes: Box::default() }, UnixTime::ZERO);
         let flood: Vec<_> = (0..2000).map(|number| format!("app:{number}:")).collect();
         for prefix in &flood {
-            history.push(Prefix { db: 0, bytes: prefix.as_bytes().into() }, 9000);
+            history.push(Prefix { db: 0, bytes: prefix.as_bytes().into() }, UnixTime::from_ms(9000));
         }
         assert!(history.merged.len() <= MERGED_PREFIXES_MAX);
 
-        let within_lag = (history.count - history.first_number_within(5000, 9000)) as u32;
+        let within_lag = (history.count - history.first_number_within(5000, UnixTime::from_ms(9000))) as u32;
         for (since, key) in (1..).zip(flood.iter().rev()) {
             assert!(history.newest_covering(within_lag.min(since), 0, key.as_bytes()).is_some(), "{key}");
         }

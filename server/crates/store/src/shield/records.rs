@@ -211,26 +211,27 @@ impl LoadRecords {
 
 #[cfg(test)]
 mod tests {
+    use rondache_protocol::time::UnixTime;
+
     use super::{super::rules::Rules, *};
 
     const TIMES: RuleTimes = RuleTimes { lease_ms: 3000, wait_ms: 0, lag_ms: 0 };
     const TIMES_WITH_LAG: RuleTimes = RuleTimes { lag_ms: 100_000, ..TIMES };
 
+    fn at(ms: u64) -> WrappingTime {
+        WrappingTime::from_unix(UnixTime::from_ms(ms))
+    }
+
     fn add<'l>(loads: &'l mut LoadRecords, name: &str, ms: u64) -> Option<&'l mut LoadRecord> {
         let name = record_id(0, &Key::new(Default::default(), name.as_bytes(), 7));
-        loads.get_or_add(
-            name,
-            Rules::default().rule_for_fetch(0, b""),
-            LoadRecord::default,
-            WrappingTime::from_unix_ms(ms),
-        )
+        loads.get_or_add(name, Rules::default().rule_for_fetch(0, b""), LoadRecord::default, at(ms))
     }
 
     #[test]
     fn too_many_keys_leave_a_gap_until_their_loads_have_ended() {
         let mut loads = LoadRecords::default();
         let add = |loads: &mut LoadRecords, name: String, ms| {
-            add(loads, &name, ms)?.note_get_miss(WrappingTime::from_unix_ms(ms), WrappingTime::from_unix_ms(ms));
+            add(loads, &name, ms)?.note_get_miss(at(ms), at(ms));
             Some(())
         };
 
@@ -238,18 +239,12 @@ mod tests {
             assert_eq!(add(&mut loads, format!("k{index}"), 1000), Some(()));
         }
 
-        assert_eq!(
-            (
-                loads.untracked_load_doubt_ms(TIMES, WrappingTime::from_unix_ms(1000)),
-                add(&mut loads, "late".into(), 2000)
-            ),
-            (0, None)
-        );
-        assert_eq!(loads.untracked_load_doubt_ms(TIMES, WrappingTime::from_unix_ms(2500)), 2500);
+        assert_eq!((loads.untracked_load_doubt_ms(TIMES, at(1000)), add(&mut loads, "late".into(), 2000)), (0, None));
+        assert_eq!(loads.untracked_load_doubt_ms(TIMES, at(2500)), 2500);
 
         assert_eq!(add(&mut loads, "late".into(), 7000), Some(()));
-        assert!(!loads.clean(WrappingTime::from_unix_ms(7000)) && loads.by_key.len() == 1);
-        assert!(loads.clean(WrappingTime::from_unix_ms(700_000)));
+        assert!(!loads.clean(at(7000)) && loads.by_key.len() == 1);
+        assert!(loads.clean(at(700_000)));
     }
 
     #[test]
@@ -265,8 +260,8 @@ mod tests {
 
         for cause in causes {
             let mut loads = LoadRecords::default();
-            let later = WrappingTime::from_unix_ms(101_000);
-            cause(&mut loads, WrappingTime::from_unix_ms(1000));
+            let later = at(101_000);
+            cause(&mut loads, at(1000));
             assert!(!loads.clean(later));
             assert_eq!(
                 [loads.untracked_load_doubt_ms(TIMES_WITH_LAG, later), loads.untracked_load_doubt_ms(TIMES, later)],
@@ -279,9 +274,7 @@ mod tests {
     fn full_of_absent_keys() -> LoadRecords {
         let mut loads = LoadRecords::default();
         for index in 0..RECORDS_PER_SHARD_MAX {
-            add(&mut loads, &index.to_string(), 1000)
-                .unwrap()
-                .note_absent_at_origin(WrappingTime::from_unix_ms(3_600_000));
+            add(&mut loads, &index.to_string(), 1000).unwrap().note_absent_at_origin(at(3_600_000));
         }
         loads
     }
@@ -289,7 +282,7 @@ mod tests {
     #[test]
     fn absence_is_forgotten_when_another_node_has_served_the_key() {
         let mut loads = full_of_absent_keys();
-        let now = WrappingTime::from_unix_ms(2000);
+        let now = at(2000);
         loads.note_untracked_activity(now);
         assert!(!loads.by_key.values().any(|load| load.is_absent_at_origin(now)));
     }
@@ -308,7 +301,7 @@ mod tests {
             all.iter().position(|loads| loads.records_max() == RECORDS_PER_SHARD_MAX),
             Some(ENLARGED_SHARDS_MAX)
         );
-        all[0].clean(WrappingTime::from_unix_ms(4_000_000));
+        all[0].clean(at(4_000_000));
         all[ENLARGED_SHARDS_MAX].enlarge_if_full(&shards);
         assert_eq!(all[ENLARGED_SHARDS_MAX].records_max(), ENLARGED_SHARD_RECORDS_MAX);
     }

@@ -6,6 +6,8 @@
 
 use std::{cmp::Reverse, collections::BinaryHeap};
 
+use rondache_protocol::time::{ComponentTime, UnixTime};
+
 use super::{
     load::{FillOutcome, KeyState, LoadRecord, ReadVerdict, Reader, Token, WrappingTime},
     rules::{Options, RuleTimes},
@@ -13,7 +15,7 @@ use super::{
 };
 
 const TTL_MS: u64 = 600_000;
-const START_MS: u64 = 1_700_000_000_000;
+const START: UnixTime = UnixTime::from_ms(1_700_000_000_000);
 
 /// The parameters of one simulation run.
 #[derive(Clone, Copy, Debug)]
@@ -74,7 +76,7 @@ enum Event {
 #[derive(Clone, Copy, Debug)]
 struct CachedValue {
     value: u32,
-    deadline_ms: u64,
+    deadline: ComponentTime,
     is_in_doubt: bool,
 }
 
@@ -84,12 +86,12 @@ struct World {
     times: RuleTimes,
     /// Whether the store follows the rule, or is a plain cache.
     is_shielded: bool,
-    now_ms: u64,
-    events: BinaryHeap<Reverse<(u64, u32, Event)>>,
+    now: ComponentTime,
+    events: BinaryHeap<Reverse<(ComponentTime, u32, Event)>>,
     scheduled: u32,
     origin: u32,
     /// When the origin was changed.
-    written_ms: Vec<u64>,
+    written_at: Vec<ComponentTime>,
     cached: Option<CachedValue>,
     load: LoadRecord,
     loads: u32,
@@ -111,7 +113,7 @@ impl World {
         let times =
             Options { wait_ms: clients.wait_ms, lag_ms: clients.lag_ms, ..Options::default() }.effective_times(pace);
         let writing_ms = u64::from(times.lease_ms) * 4 / 3;
-        let settled_ms = writing_ms + 150 + u64::from(times.lag_ms + 3 * times.lease_ms);
+        let settled_at = ComponentTime::from_ms(writing_ms) + 150 + u64::from(times.lag_ms + 3 * times.lease_ms);
 
         let mut world = Self {
             random: fastrand::Rng::with_seed(seed),
@@ -119,11 +121,11 @@ impl World {
             times,
             doubts: 0,
             is_shielded,
-            now_ms: 0,
+            now: ComponentTime::ZERO,
             events: BinaryHeap::new(),
             scheduled: 0,
             origin: 0,
-            written_ms: Vec::new(),
+            written_at: Vec::new(),
             cached: None,
             load: LoadRecord::default(),
             loads: 0,
@@ -132,49 +134,49 @@ impl World {
         // Writers do not overlap, because no cache can know in which order two concurrent writers changed the origin.
         let turn_ms = writing_ms / clients.writers.max(1) as u64;
         for writer in 0..clients.writers as u64 {
-            let at_ms = writer * turn_ms + world.random.u64(..turn_ms - 50);
+            let time = ComponentTime::from_ms(writer * turn_ms) + world.random.u64(..turn_ms - 50);
             if world.random.f64() < 0.2 {
-                world.schedule(at_ms, Event::Delete);
+                world.schedule(time, Event::Delete);
             }
             let sets = world.random.f64() < clients.setters;
             let gap_ms = world.random.u64(..30);
             let then_ms = world.random.u64(..20);
-            world.schedule(at_ms + gap_ms, Event::Write { sets, then_ms });
+            world.schedule(time + gap_ms, Event::Write { sets, then_ms });
         }
 
-        let mut at_ms = 0;
-        while at_ms < settled_ms {
-            at_ms += world.sample_exponential(60.0);
-            world.schedule(at_ms, Event::Get);
+        let mut time = ComponentTime::ZERO;
+        while time < settled_at {
+            time += world.sample_exponential(60.0);
+            world.schedule(time, Event::Get);
         }
 
-        while let Some(Reverse((at_ms, _, event))) = world.events.pop()
-            && at_ms <= settled_ms
+        while let Some(Reverse((time, _, event))) = world.events.pop()
+            && time <= settled_at
         {
-            world.now_ms = at_ms;
+            world.now = time;
             world.handle_event(event);
         }
 
-        world.now_ms = settled_ms;
+        world.now = settled_at;
         let is_wrong = world.unexpired_value().is_some_and(|cached| cached.value != world.origin);
         Outcome { is_wrong, doubts: world.doubts, loads: world.loads }
     }
 
-    fn schedule(&mut self, at_ms: u64, event: Event) {
+    fn schedule(&mut self, time: ComponentTime, event: Event) {
         self.scheduled += 1;
-        self.events.push(Reverse((at_ms, self.scheduled, event)));
+        self.events.push(Reverse((time, self.scheduled, event)));
     }
 
     fn sample_exponential(&mut self, average: f64) -> u64 {
         (-average * (1.0 - self.random.f64()).ln()) as u64
     }
 
-    fn now(&self) -> WrappingTime {
-        WrappingTime::from_unix_ms(START_MS + self.now_ms)
+    fn wrapping_now(&self) -> WrappingTime {
+        WrappingTime::from_unix(START + self.now.as_ms())
     }
 
     fn unexpired_value(&self) -> Option<CachedValue> {
-        self.cached.filter(|cached| cached.deadline_ms > self.now_ms)
+        self.cached.filter(|cached| cached.deadline > self.now)
     }
 
     fn handle_event(&mut self, event: Event) {
@@ -184,26 +186,26 @@ impl World {
             Event::Timeout => {}
             Event::ReadOrigin { then_ms, ticket } => {
                 let behind_ms = if self.clients.lag_ms > 0 && self.random.bool() { self.clients.lag_ms } else { 0 };
-                let value = self.written_ms.partition_point(|at_ms| at_ms + u64::from(behind_ms) <= self.now_ms) as u32;
-                self.schedule(self.now_ms + then_ms, Event::FillOutcome { value, ticket });
+                let value = self.written_at.partition_point(|&time| time + u64::from(behind_ms) <= self.now) as u32;
+                self.schedule(self.now + then_ms, Event::FillOutcome { value, ticket });
             }
             Event::FillOutcome { value, ticket: None } | Event::Set { value } => self.set(value),
             Event::FillOutcome { value, ticket: Some(token) } => {
-                match self.load.fill_with_token(token, self.times, self.now()) {
+                match self.load.fill_with_token(token, self.times, self.wrapping_now()) {
                     Some(fill) => self.store(value, fill),
                     None => _ = self.load.release_lease(token),
                 }
             }
             Event::Delete => {
                 self.cached = None;
-                self.load.end_lease_if_token_or_overdue(self.times, self.now());
-                self.load.note_change(self.times, self.now());
+                self.load.end_lease_if_token_or_overdue(self.times, self.wrapping_now());
+                self.load.note_change(self.times, self.wrapping_now());
             }
             Event::Write { sets, then_ms } => {
                 self.origin += 1;
-                self.written_ms.push(self.now_ms);
+                self.written_at.push(self.now);
                 let next = if sets { Event::Set { value: self.origin } } else { Event::Delete };
-                self.schedule(self.now_ms + then_ms, next);
+                self.schedule(self.now + then_ms, next);
             }
         }
     }
@@ -218,14 +220,14 @@ impl World {
 
         let wait_ms = if self.random.f64() < self.clients.hurried { 0 } else { self.times.wait_ms };
         let reader = Reader { id: self.random.u32(1..20), wait_ms, blocks: true, has_token: self.clients.has_tokens };
-        match self.load.decide_read(found, reader, self.times, self.now(), || true) {
+        match self.load.decide_read(found, reader, self.times, self.wrapping_now(), || true) {
             ReadVerdict::Lease => {
                 self.doubts += u32::from(found == KeyState::InDoubt);
                 self.start_origin_load(reader.has_token.then(|| self.load.token()));
             }
             ReadVerdict::Nil if !reader.has_token => self.start_origin_load(None),
             ReadVerdict::Wait(wait_ms) if !reader.has_token => {
-                self.schedule(self.now_ms + u64::from(wait_ms), Event::Timeout)
+                self.schedule(self.now + u64::from(wait_ms), Event::Timeout)
             }
             _ => {}
         }
@@ -239,19 +241,19 @@ impl World {
         }
         let load_ms = self.sample_exponential(self.clients.load_ms).min(self.clients.load_ms_max.into());
         let read_ms = self.random.u64(..=load_ms);
-        self.schedule(self.now_ms + read_ms, Event::ReadOrigin { then_ms: load_ms - read_ms, ticket });
+        self.schedule(self.now + read_ms, Event::ReadOrigin { then_ms: load_ms - read_ms, ticket });
     }
 
     fn set(&mut self, value: u32) {
         let is_same = self.unexpired_value().is_some_and(|cached| cached.value == value);
-        let fill = self.load.record_set(is_same, self.times, self.now());
+        let fill = self.load.record_set(is_same, self.times, self.wrapping_now());
         self.store(value, fill);
     }
 
     fn store(&mut self, value: u32, fill: FillOutcome) {
         let is_in_doubt = self.is_shielded && fill.doubt_ms > 0;
         let life_ms = if is_in_doubt { self.times.doubtful_value_ttl_ms(fill.doubt_ms) } else { TTL_MS };
-        self.cached = Some(CachedValue { value, deadline_ms: self.now_ms + life_ms, is_in_doubt });
+        self.cached = Some(CachedValue { value, deadline: self.now + life_ms, is_in_doubt });
     }
 }
 

@@ -5,6 +5,8 @@
 
 use std::ops::Range;
 
+use rondache_protocol::time::UnixTime;
+
 use super::*;
 use crate::{
     entry::Payload,
@@ -191,7 +193,7 @@ fn reading_thread_is_safe_beside_commands() {
     let shard = store.key(0, b"").shard();
 
     let write = || {
-        let mut ks = Keyspace::new(&store, &NoObserver, CommandContext::background_at(0));
+        let mut ks = Keyspace::new(&store, &NoObserver, CommandContext::background_at(UnixTime::ZERO));
         for len in [10, 100, UNDIVIDED_LEN_MAX + 1] {
             for name in (0..len).map(usize::to_le_bytes) {
                 let key = ks.key(&name);

@@ -119,7 +119,7 @@ impl WritableFile for File {
     fn append(&self, bytes: &[u8]) -> io::Result<()> {
         let content = &mut *self.borrow_mut();
         content.bytes.extend_from_slice(bytes);
-        content.modified_us = clock::unix_ms() * 1000;
+        content.modified_us = clock::unix_time().as_ms() * 1000;
         Ok(())
     }
 

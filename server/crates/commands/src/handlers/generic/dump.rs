@@ -2,6 +2,7 @@
 
 use rondache_config::settings::EvictionPolicy;
 use rondache_node::session::caller::Caller;
+use rondache_protocol::time::UnixTime;
 use rondache_request::{
     args::Args,
     error::{CommandError, CommandResult},
@@ -14,7 +15,7 @@ use crate::handlers::ctx::Ctx;
 pub(super) fn dump(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let entry = ctx.ks.read(&key).filter(|entry| ctx.reply.has_room_for(entry.memory_usage()));
-    let payload = entry.and_then(|entry| rdb::dump(entry.value(), ctx.ks.now_ms()));
+    let payload = entry.and_then(|entry| rdb::dump(entry.value(), ctx.ks.now()));
     ctx.reply.optional_bulk(payload.as_deref());
     Ok(())
 }
@@ -31,13 +32,13 @@ pub(super) fn restore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let ttl_ms =
         u64::try_from(args.integer(2)?).map_err(|_| CommandError::coded("ERR Invalid TTL value, must be >= 0"))?;
     let value = rdb::restore(args.get(3), &ctx.settings.encoding, payload_checks(ctx))?;
-    let deadline_ms = match ttl_ms {
+    let deadline = match ttl_ms {
         0 => None,
-        _ if options.is_absolute => Some(ttl_ms),
-        _ => Some(ctx.now_ms().saturating_add(ttl_ms).min(i64::MAX as u64)),
+        _ if options.is_absolute => Some(UnixTime::from_ms(ttl_ms)),
+        _ => Some(ctx.now().saturating_add(ttl_ms).min(UnixTime::SIGNED_MAX)),
     };
 
-    let has_passed = deadline_ms.is_some_and(|deadline_ms| deadline_ms <= ctx.now_ms());
+    let has_passed = deadline.is_some_and(|deadline| deadline <= ctx.now());
     if has_passed {
         if ctx.ks.remove(&key) {
             ctx.notify_changed(&key, EventClass::GENERIC, "del");
@@ -56,13 +57,13 @@ pub(super) fn restore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if exists {
         ctx.ks.remove(&key);
     }
-    let ttl = deadline_ms.map_or(Ttl::Clear, Ttl::At);
+    let ttl = deadline.map_or(Ttl::Clear, Ttl::At);
     ctx.ks.put_restored(&key, value, ttl);
     restore_idle_time_or_frequency(ctx, &key, &options);
 
     ctx.notify_changed(&key, EventClass::GENERIC, "restore");
     if ctx.ks.records_effects() {
-        let deadline = deadline_ms.unwrap_or(0).to_string();
+        let deadline = deadline.unwrap_or(UnixTime::ZERO).to_string();
         ctx.ks.record_effect(&key, &[b"RESTORE", key.bytes, deadline.as_bytes(), args.get(3), b"REPLACE", b"ABSTTL"]);
     }
 
@@ -84,9 +85,9 @@ fn payload_checks(ctx: &Ctx<'_, '_>) -> rdb::RestoreChecks {
 fn restore_idle_time_or_frequency(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, options: &RestoreOptions) {
     let counts_uses = matches!(ctx.settings.maxmemory_policy, EvictionPolicy::AllKeysLfu | EvictionPolicy::VolatileLfu);
     match (counts_uses, options.frequency, options.idle_s) {
-        (true, Some(count), _) => ctx.ks.set_access(key, lfu::pack((ctx.now_ms() / 60_000) as u32, count)),
+        (true, Some(count), _) => ctx.ks.set_access(key, lfu::pack(ctx.now().as_mins() as u32, count)),
         (false, _, Some(idle_s)) => {
-            let used_s = (ctx.now_ms() / 1000).saturating_sub(idle_s);
+            let used_s = ctx.now().as_secs().saturating_sub(idle_s);
             ctx.ks.set_access(key, used_s as u32 & ACCESS_MAX);
         }
         _ => {}

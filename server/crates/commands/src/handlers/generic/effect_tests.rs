@@ -1,6 +1,6 @@
 //! The effects of commands on keys of any type, and on their deadlines.
 
-use crate::executor::{harness, harness::NOW_MS};
+use crate::executor::{harness, harness::NOW};
 
 /// Runs the command lines, and returns the sorted effects of the last one.
 fn sorted_effects_of(lines: &[&str]) -> Vec<String> {
@@ -18,7 +18,7 @@ fn each_deleted_key_has_its_own_effect() {
 
 #[test]
 fn relative_ttl_is_recorded_as_a_deadline() {
-    let told = [format!("PEXPIREAT k {}", NOW_MS + 100_000)];
+    let told = [format!("PEXPIREAT k {}", NOW + 100_000)];
     for line in ["EXPIRE k 100", "PEXPIRE k 100000 NX"] {
         assert_eq!(sorted_effects_of(&["SET k v", line]), told, "{line}");
     }

@@ -120,9 +120,9 @@ fn rename_key(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, replaces: bool) -> Result<
     ctx.check_kept_memory_for_move(&from, ctx.session.db, to.bytes, None)?;
     rename_steps::record_if_cluster_would_refuse(ctx, args, &from, &to);
 
-    let Some((value, deadline_ms, marks)) = ctx.ks.take(&from) else { return Err(CommandError::NoSuchKey) };
+    let Some((value, deadline, marks)) = ctx.ks.take(&from) else { return Err(CommandError::NoSuchKey) };
     ctx.ks.remove(&to);
-    ctx.ks.put_owned_value(&to, value, deadline_ms);
+    ctx.ks.put_owned_value(&to, value, deadline);
     ctx.ks.set_marks(&to, marks);
     ctx.notify_changed(&from, EventClass::GENERIC, "rename_from");
     ctx.notify_changed(&to, EventClass::GENERIC, "rename_to");
@@ -170,13 +170,13 @@ fn copy(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             Value::Object(object) => OwnedValue::Object(object.clone()),
             Value::Flat(flat) => OwnedValue::Object(flat.to_object()),
         };
-        (value, entry.deadline_ms(), entry.marks())
+        (value, entry.deadline(), entry.marks())
     });
 
     let copied = ctx.ks.in_database(to_db, |ks| {
-        let Some((value, deadline_ms, marks)) = source.filter(|_| replaces || !ks.exists(&to)) else { return false };
+        let Some((value, deadline, marks)) = source.filter(|_| replaces || !ks.exists(&to)) else { return false };
         ks.remove(&to);
-        ks.put_owned_value(&to, value, deadline_ms);
+        ks.put_owned_value(&to, value, deadline);
         ks.set_marks(&to, marks);
         ks.notify_change(&to, EventClass::GENERIC, "copy_to");
         true
@@ -204,11 +204,11 @@ fn r#move(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
     let is_taken = ctx.ks.in_database(to_db, |ks| ks.exists(&to));
     let moved = if is_taken { None } else { ctx.ks.take(&key) };
-    if let Some((value, deadline_ms, marks)) = moved {
+    if let Some((value, deadline, marks)) = moved {
         ctx.notify_changed(&key, EventClass::GENERIC, "move_from");
         ctx.ks.in_database(to_db, |ks| {
             ks.remove(&to);
-            ks.put_owned_value(&to, value, deadline_ms);
+            ks.put_owned_value(&to, value, deadline);
             ks.set_marks(&to, marks);
             ks.notify_change(&to, EventClass::GENERIC, "move_to");
         });
@@ -256,11 +256,11 @@ fn object(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             ));
         }
         "idletime" => {
-            let now_s = (ctx.ks.now_ms() / 1000) as u32 & ACCESS_MAX;
+            let now_s = ctx.ks.now().as_secs() as u32 & ACCESS_MAX;
             ctx.reply.integer(i64::from(now_s.wrapping_sub(entry.access_clock()) & ACCESS_MAX));
         }
         "freq" if counts_uses => {
-            let minute = (ctx.ks.now_ms() / 60_000) as u32;
+            let minute = ctx.ks.now().as_mins() as u32;
             ctx.reply.integer(i64::from(lfu::decayed_count(
                 entry.access_clock(),
                 minute,

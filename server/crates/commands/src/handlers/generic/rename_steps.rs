@@ -8,7 +8,10 @@
 
 use rondache_config::settings::Settings;
 use rondache_peers::obstacles::ObstacleCause;
-use rondache_protocol::command::{CommandSpec, index_of};
+use rondache_protocol::{
+    command::{CommandSpec, index_of},
+    time::UnixTime,
+};
 use rondache_request::{
     args::Args,
     error::{CommandError, CommandResult},
@@ -98,35 +101,35 @@ pub(super) fn record_if_cluster_would_refuse(ctx: &mut Ctx<'_, '_>, args: &Args<
 fn pack(ctx: &Ctx<'_, '_>, key: &Key<'_>) -> Result<Vec<u8>, CommandError> {
     let entry = ctx.ks.peek(key).ok_or(CommandError::NoSuchKey)?;
     // A key that only `STALE` keeps is missing for every write.
-    if has_passed(ctx, entry.deadline_ms()) {
+    if has_passed(ctx, entry.deadline()) {
         return Err(CommandError::NoSuchKey);
     }
     if entry.memory_usage() > VALUE_MEMORY_MAX {
         return Err(TOO_LARGE_ERROR);
     }
 
-    let payload = rdb::dump(entry.value(), ctx.now_ms()).ok_or(CommandError::NoSuchKey)?;
+    let payload = rdb::dump(entry.value(), ctx.now()).ok_or(CommandError::NoSuchKey)?;
     if payload.len() > PAYLOAD_LEN_MAX {
         return Err(TOO_LARGE_ERROR);
     }
 
     let mut parcel = vec![entry.marks().bits()];
-    parcel.extend(entry.deadline_ms().unwrap_or(0).to_le_bytes());
+    parcel.extend(entry.deadline().unwrap_or(UnixTime::ZERO).to_le_bytes());
     parcel.extend(payload);
     Ok(parcel)
 }
 
 /// Returns a parcel's marks, deadline and payload.
-fn unpack(parcel: &[u8]) -> Option<(Marks, Option<u64>, &[u8])> {
+fn unpack(parcel: &[u8]) -> Option<(Marks, Option<UnixTime>, &[u8])> {
     let (marks, rest) = parcel.split_first()?;
     let (deadline, payload) = rest.split_first_chunk::<8>()?;
 
-    let deadline_ms = Some(u64::from_le_bytes(*deadline)).filter(|deadline_ms| *deadline_ms != 0);
-    Some((Marks::from_bits_truncate(*marks), deadline_ms, payload))
+    let deadline = Some(UnixTime::from_le_bytes(*deadline)).filter(|deadline| *deadline != UnixTime::ZERO);
+    Some((Marks::from_bits_truncate(*marks), deadline, payload))
 }
 
-fn has_passed(ctx: &Ctx<'_, '_>, deadline_ms: Option<u64>) -> bool {
-    deadline_ms.is_some_and(|deadline_ms| deadline_ms <= ctx.now_ms())
+fn has_passed(ctx: &Ctx<'_, '_>, deadline: Option<UnixTime>) -> bool {
+    deadline.is_some_and(|deadline| deadline <= ctx.now())
 }
 
 fn read(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
@@ -142,19 +145,19 @@ fn store(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         return Ok(());
     }
 
-    let (marks, deadline_ms, payload) = unpack(args.get(2)).ok_or(CommandError::Syntax)?;
-    if has_passed(ctx, deadline_ms) {
+    let (marks, deadline, payload) = unpack(args.get(2)).ok_or(CommandError::Syntax)?;
+    if has_passed(ctx, deadline) {
         return Err(CommandError::NoSuchKey);
     }
     let value = rdb::restore(payload, &ctx.settings.encoding, rdb::RestoreChecks::ALL)?;
     ctx.check_memory_for_growth(&key, 0, payload.len())?;
 
-    ctx.ks.put_restored(&key, value, deadline_ms.map_or(Ttl::Clear, Ttl::At));
+    ctx.ks.put_restored(&key, value, deadline.map_or(Ttl::Clear, Ttl::At));
     ctx.ks.set_marks(&key, marks);
     // An event without a class reaches watches and client-side caches, but no subscriber. The copy may yet be discarded.
     ctx.notify_changed(&key, EventClass::empty(), "rename_to");
 
-    let deadline = deadline_ms.unwrap_or(0).to_string();
+    let deadline = deadline.unwrap_or(UnixTime::ZERO).to_string();
     ctx.ks.record_effect(&key, &[b"RESTORE", key.bytes, deadline.as_bytes(), payload, b"REPLACE", b"ABSTTL"]);
     ctx.reply.integer(1);
     Ok(())

@@ -186,8 +186,8 @@ impl LookupPattern<'_> {
         let key = ks.key(name);
         match (ks.read(&key)?.value(), field) {
             (value, Some(field)) => match value.as_typed::<Hash>().ok()? {
-                Cow::Borrowed(hash) => hash.get(field, ks.now_ms()).map(Cow::Borrowed),
-                Cow::Owned(hash) => hash.get(field, ks.now_ms()).map(|text| Cow::Owned(text.to_vec())),
+                Cow::Borrowed(hash) => hash.get(field, ks.now()).map(Cow::Borrowed),
+                Cow::Owned(hash) => hash.get(field, ks.now()).map(|text| Cow::Owned(text.to_vec())),
             },
             (value, None) => value.as_bytes(),
         }

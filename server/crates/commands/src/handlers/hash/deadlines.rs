@@ -1,5 +1,6 @@
 //! Deadlines of fields: HEXPIRE and HTTL with their variants, HPERSIST, HGETEX and HSETEX.
 
+use rondache_protocol::time::UnixTime;
 use rondache_request::{
     args::Args,
     error::{CommandError, CommandResult},
@@ -61,7 +62,7 @@ fn run_hexpire(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: ExpireForm) -> Comm
 
 /// Parses an expiry time, which must not be negative.
 fn parse_expiry(ctx: &Ctx<'_, '_>, form: ExpireForm, time: &[u8]) -> Result<Expiry, CommandError> {
-    match Expiry::parse(ctx.spec.name, form, time, ctx.now_ms())? {
+    match Expiry::parse(ctx.spec.name, form, time, ctx.now())? {
         Expiry::At(..0) | Expiry::After(..0) => Err(CommandError::InvalidExpire(ctx.spec.name.into())),
         expiry => Ok(expiry),
     }
@@ -90,29 +91,29 @@ fn expire_fields(
     expiry: Expiry,
     condition: ExpireCondition,
 ) -> Result<Vec<FieldExpireOutcome>, CommandError> {
-    let deadline_ms = ctx.deadline_ms(expiry);
-    let now_ms = ctx.now_ms();
+    let deadline = ctx.deadline(expiry);
+    let now = ctx.now();
     // Only the owner deletes fields whose new deadline has passed. A replica stores the deadline, and waits for the
     // owner's HDEL.
-    let is_past = deadline_ms <= now_ms && ctx.ks.command_context().role == ExpiryRole::Owner;
+    let is_past = deadline <= now && ctx.ks.command_context().role == ExpiryRole::Owner;
 
     let mut is_shortened = false;
     let mut expire_field = |hash: &mut Hash, field: &[u8]| {
-        let old_ms = match hash.deadline(field, now_ms) {
+        let old = match hash.deadline(field, now) {
             FieldDeadline::Missing => return FieldExpireOutcome::Missing,
             FieldDeadline::Unset => None,
-            FieldDeadline::At(old_ms) => Some(old_ms),
+            FieldDeadline::At(old) => Some(old),
         };
-        if !condition.allows_deadline(old_ms, deadline_ms) {
+        if !condition.allows_deadline(old, deadline) {
             return FieldExpireOutcome::Refused;
         }
         if is_past {
-            hash.remove(field, now_ms);
+            hash.remove(field, now);
             return FieldExpireOutcome::Deleted;
         }
 
-        is_shortened |= old_ms.is_none_or(|old_ms| deadline_ms < old_ms);
-        hash.set_deadline(field, deadline_ms, now_ms);
+        is_shortened |= old.is_none_or(|old| deadline < old);
+        hash.set_deadline(field, deadline, now);
         FieldExpireOutcome::Set
     };
 
@@ -126,7 +127,7 @@ fn expire_fields(
     } else if outcomes.contains(&FieldExpireOutcome::Missing) {
         ctx.ks.record_write_to_absent(key);
     }
-    record_expire_outcomes(ctx, key, fields, &outcomes, deadline_ms);
+    record_expire_outcomes(ctx, key, fields, &outcomes, deadline);
     Ok(outcomes)
 }
 
@@ -136,19 +137,19 @@ fn record_expire_outcomes(
     key: &Key<'_>,
     fields: &[&[u8]],
     outcomes: &[FieldExpireOutcome],
-    deadline_ms: u64,
+    deadline: UnixTime,
 ) {
     if outcomes.contains(&FieldExpireOutcome::Deleted) {
         record_expired_fields(ctx, key, &fields_with_outcome(fields, outcomes, FieldExpireOutcome::Deleted));
     }
 
     if outcomes.contains(&FieldExpireOutcome::Set) {
-        ctx.ks.note_field_deadline(key, deadline_ms);
+        ctx.ks.note_field_deadline(key, deadline);
         if ctx.ks.records_effects() {
             let set = fields_with_outcome(fields, outcomes, FieldExpireOutcome::Set);
-            let mut deadline = itoa::Buffer::new();
+            let mut digits = itoa::Buffer::new();
             let mut count = itoa::Buffer::new();
-            let deadline = deadline.format(deadline_ms).as_bytes();
+            let deadline = digits.format(deadline.as_ms()).as_bytes();
             let count = count.format(set.len()).as_bytes();
             record_effect_with_fields(ctx, key, &[b"HPEXPIREAT", key.bytes, deadline, b"FIELDS", count], &set);
         }
@@ -179,24 +180,24 @@ const NO_DEADLINE_REPLY: i64 = -1;
 
 /// `HTTL key FIELDS numfields field [field …]`
 pub(super) fn httl(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let now_ms = ctx.now_ms();
-    reply_deadlines(ctx, args, |deadline_ms| nearest_second(deadline_ms - now_ms))
+    let now = ctx.now();
+    reply_deadlines(ctx, args, |deadline| nearest_second(deadline - now))
 }
 
 /// `HPTTL key FIELDS numfields field [field …]`
 pub(super) fn hpttl(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let now_ms = ctx.now_ms();
-    reply_deadlines(ctx, args, |deadline_ms| deadline_ms - now_ms)
+    let now = ctx.now();
+    reply_deadlines(ctx, args, |deadline| deadline - now)
 }
 
 /// `HEXPIRETIME key FIELDS numfields field [field …]`
 pub(super) fn hexpiretime(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    reply_deadlines(ctx, args, nearest_second)
+    reply_deadlines(ctx, args, |deadline| nearest_second(deadline.as_ms()))
 }
 
 /// `HPEXPIRETIME key FIELDS numfields field [field …]`
 pub(super) fn hpexpiretime(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    reply_deadlines(ctx, args, |deadline_ms| deadline_ms)
+    reply_deadlines(ctx, args, UnixTime::as_ms)
 }
 
 fn nearest_second(ms: u64) -> u64 {
@@ -204,18 +205,18 @@ fn nearest_second(ms: u64) -> u64 {
 }
 
 /// Replies with the result of `show` for each field's deadline, which is always later than now.
-fn reply_deadlines(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, show: impl Fn(u64) -> u64) -> CommandResult {
+fn reply_deadlines(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, show: impl Fn(UnixTime) -> u64) -> CommandResult {
     let key = ctx.key(args, 1);
-    let now_ms = ctx.now_ms();
+    let now = ctx.now();
     let fields = FieldArgs::parse(args, 2, 1, CommandError::Syntax)?;
     let hash = ctx.ks.read_collection::<Hash>(&key)?;
 
     ctx.reply.array(fields.len());
     for field in fields.names() {
-        ctx.reply.integer(match hash.as_deref().map_or(FieldDeadline::Missing, |hash| hash.deadline(field, now_ms)) {
+        ctx.reply.integer(match hash.as_deref().map_or(FieldDeadline::Missing, |hash| hash.deadline(field, now)) {
             FieldDeadline::Missing => NO_FIELD_REPLY,
             FieldDeadline::Unset => NO_DEADLINE_REPLY,
-            FieldDeadline::At(deadline_ms) => i64::try_from(show(deadline_ms)).unwrap_or(i64::MAX),
+            FieldDeadline::At(deadline) => i64::try_from(show(deadline)).unwrap_or(i64::MAX),
         });
     }
     Ok(())
@@ -243,11 +244,10 @@ pub(super) fn hpersist(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult 
 
 /// Removes deadlines, and returns what they were.
 fn persist_fields(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, fields: &[&[u8]]) -> Result<Vec<FieldDeadline>, CommandError> {
-    let now_ms = ctx.now_ms();
-    let before = edit_hash(ctx.ks, key, fields, |hash| {
-        fields.iter().map(|field| hash.persist(field, now_ms)).collect::<Vec<_>>()
-    })?
-    .unwrap_or_default();
+    let now = ctx.now();
+    let before =
+        edit_hash(ctx.ks, key, fields, |hash| fields.iter().map(|field| hash.persist(field, now)).collect::<Vec<_>>())?
+            .unwrap_or_default();
     if before.iter().any(|deadline| matches!(deadline, FieldDeadline::At(_))) {
         let mut count = itoa::Buffer::new();
         let count = count.format(fields.len()).as_bytes();
@@ -276,12 +276,12 @@ pub(super) fn hgetex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         return Err(CommandError::OutOfMemory);
     }
 
-    let now_ms = ctx.now_ms();
+    let now = ctx.now();
     let names: Vec<&[u8]> = fields.names().collect();
     ctx.reply.array(names.len());
     let reply = &mut ctx.reply;
     let is_there = edit_hash(ctx.ks, &key, &names, |hash| {
-        names.iter().for_each(|field| reply.optional_bulk(hash.get(field, now_ms)));
+        names.iter().for_each(|field| reply.optional_bulk(hash.get(field, now)));
     })?;
 
     if is_there.is_none() {
@@ -354,17 +354,17 @@ pub(super) fn hsetex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         return Ok(());
     }
 
-    let deadline_ms = match request.deadlines {
-        HsetexTtlOption::Set(expiry) => Some(ctx.deadline_ms(expiry)),
+    let deadline = match request.deadlines {
+        HsetexTtlOption::Set(expiry) => Some(ctx.deadline(expiry)),
         _ => None,
     };
     // Only the owner deletes fields whose new deadline has passed. A replica stores the deadline, and waits for the
     // owner's HDEL.
     let may_be_past = ctx.ks.command_context().role == ExpiryRole::Owner;
-    if may_be_past && deadline_ms.is_some_and(|deadline_ms| deadline_ms <= ctx.now_ms()) {
+    if may_be_past && deadline.is_some_and(|deadline| deadline <= ctx.now()) {
         delete_fields(ctx, &key, &request.fields)?;
     } else {
-        set_fields(ctx, &key, &request, deadline_ms)?;
+        set_fields(ctx, &key, &request, deadline)?;
     }
 
     ctx.reply.integer(1);
@@ -374,11 +374,11 @@ pub(super) fn hsetex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// Handles HSETEX with a deadline in the past: deletes the fields. Emits keyspace events as if the fields had been set
 /// and had then expired.
 fn delete_fields(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, fields: &FieldArgs<'_>) -> CommandResult {
-    let now_ms = ctx.now_ms();
+    let now = ctx.now();
     let names: Vec<&[u8]> = fields.names().collect();
     edit_or_insert_hash(ctx.ks, key, &names, |hash| {
         for field in &names {
-            hash.remove(field, now_ms);
+            hash.remove(field, now);
         }
     })?;
     ctx.ks.publish_event(key, EventClass::HASH, "hset");
@@ -391,27 +391,27 @@ fn set_fields(
     ctx: &mut Ctx<'_, '_>,
     key: &Key<'_>,
     request: &HsetexRequest<'_>,
-    deadline_ms: Option<u64>,
+    deadline: Option<UnixTime>,
 ) -> CommandResult {
-    let now_ms = ctx.now_ms();
+    let now = ctx.now();
     let limits = &ctx.settings.encoding;
     edit_or_insert_hash(ctx.ks, key, request.fields.names(), |hash| {
         for (field, value) in request.fields.pairs() {
-            if request.deadlines == HsetexTtlOption::Keep || deadline_ms.is_some() {
-                hash.insert_keeping_deadline(field, value, now_ms, limits);
+            if request.deadlines == HsetexTtlOption::Keep || deadline.is_some() {
+                hash.insert_keeping_deadline(field, value, now, limits);
             } else {
-                hash.insert(field, value, now_ms, limits);
+                hash.insert(field, value, now, limits);
             }
-            if let Some(deadline_ms) = deadline_ms {
-                hash.set_deadline(field, deadline_ms, now_ms);
+            if let Some(deadline) = deadline {
+                hash.set_deadline(field, deadline, now);
             }
         }
     })?;
 
-    record_hsetex_effect(ctx, key, request, deadline_ms);
+    record_hsetex_effect(ctx, key, request, deadline);
     ctx.notify_changed(key, EventClass::HASH, "hset");
-    if let Some(deadline_ms) = deadline_ms {
-        ctx.ks.note_field_deadline(key, deadline_ms);
+    if let Some(deadline) = deadline {
+        ctx.ks.note_field_deadline(key, deadline);
         ctx.ks.publish_event(key, EventClass::HASH, "hexpire");
     }
     Ok(())
@@ -419,16 +419,16 @@ fn set_fields(
 
 /// Records HSETEX for the replicas: with an absolute deadline, and without NX, XX, FNX or FXX, which the owner has
 /// checked.
-fn record_hsetex_effect(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, request: &HsetexRequest<'_>, deadline_ms: Option<u64>) {
+fn record_hsetex_effect(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, request: &HsetexRequest<'_>, deadline: Option<UnixTime>) {
     if !ctx.ks.records_effects() {
         return;
     }
 
-    let mut deadline = itoa::Buffer::new();
+    let mut digits = itoa::Buffer::new();
     let mut count = itoa::Buffer::new();
     let mut words = vec![&b"HSETEX"[..], key.bytes];
-    match deadline_ms {
-        Some(deadline_ms) => words.extend([&b"PXAT"[..], deadline.format(deadline_ms).as_bytes()]),
+    match deadline {
+        Some(deadline) => words.extend([&b"PXAT"[..], digits.format(deadline.as_ms()).as_bytes()]),
         None if request.deadlines == HsetexTtlOption::Keep => words.push(b"KEEPTTL"),
         None => {}
     }
@@ -476,10 +476,10 @@ impl<'a> HsetexRequest<'a> {
     }
 
     fn conditions_hold(&self, ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<bool, CommandError> {
-        let now_ms = ctx.now_ms();
+        let now = ctx.now();
         let fields = &self.fields;
         let found = edit_hash(ctx.ks, key, fields.names(), |hash| {
-            fields.names().filter(|field| hash.contains(field, now_ms)).count()
+            fields.names().filter(|field| hash.contains(field, now)).count()
         })?;
         let holds = |condition| match condition {
             HsetexCondition::NoField => found.unwrap_or(0) == 0,

@@ -23,9 +23,9 @@ use crate::handlers::{
 /// `HGET key field`
 pub(super) fn hget(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    let now_ms = ctx.now_ms();
+    let now = ctx.now();
     let hash = ctx.ks.read_collection::<Hash>(&key)?;
-    let value = hash.as_deref().and_then(|hash| hash.get(args.get(2), now_ms));
+    let value = hash.as_deref().and_then(|hash| hash.get(args.get(2), now));
     reply_field(ctx.ks, &mut ctx.reply, value);
     Ok(())
 }
@@ -40,12 +40,12 @@ fn reply_field(ks: &Keyspace<'_>, reply: &mut ReplyWriter<'_>, value: Option<&[u
 /// `HMGET key field [field …]`
 pub(super) fn hmget(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    let now_ms = ctx.now_ms();
+    let now = ctx.now();
     let hash = ctx.ks.read_collection::<Hash>(&key)?;
     let fields = args.from(2);
     ctx.reply.array(fields.len());
     for field in fields {
-        reply_field(ctx.ks, &mut ctx.reply, hash.as_deref().and_then(|hash| hash.get(field, now_ms)));
+        reply_field(ctx.ks, &mut ctx.reply, hash.as_deref().and_then(|hash| hash.get(field, now)));
     }
     Ok(())
 }
@@ -53,8 +53,8 @@ pub(super) fn hmget(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// `HEXISTS key field`
 pub(super) fn hexists(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    let now_ms = ctx.now_ms();
-    let exists = ctx.ks.read_collection::<Hash>(&key)?.is_some_and(|hash| hash.contains(args.get(2), now_ms));
+    let now = ctx.now();
+    let exists = ctx.ks.read_collection::<Hash>(&key)?.is_some_and(|hash| hash.contains(args.get(2), now));
     ctx.reply.integer(exists.into());
     Ok(())
 }
@@ -62,9 +62,9 @@ pub(super) fn hexists(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// `HSTRLEN key field`
 pub(super) fn hstrlen(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    let now_ms = ctx.now_ms();
+    let now = ctx.now();
     let hash = ctx.ks.read_collection::<Hash>(&key)?;
-    let value = hash.as_deref().and_then(|hash| hash.get(args.get(2), now_ms));
+    let value = hash.as_deref().and_then(|hash| hash.get(args.get(2), now));
     ctx.reply.count(value.map_or(0, <[u8]>::len));
     Ok(())
 }
@@ -80,13 +80,13 @@ pub(super) fn hlen(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// `HGETALL key`
 pub(super) fn hgetall(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    let now_ms = ctx.now_ms();
+    let now = ctx.now();
     let Some(hash) = ctx.ks.read_collection::<Hash>(&key)? else {
         ctx.reply.map(0);
         return Ok(());
     };
-    ctx.reply.map(hash.len(now_ms));
-    for (field, value) in hash.iter(now_ms) {
+    ctx.reply.map(hash.len(now));
+    for (field, value) in hash.iter(now) {
         ctx.reply.bulk(field);
         ctx.reply.bulk(value);
     }
@@ -96,26 +96,26 @@ pub(super) fn hgetall(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// `HKEYS key`
 pub(super) fn hkeys(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    let now_ms = ctx.now_ms();
+    let now = ctx.now();
     let Some(hash) = ctx.ks.read_collection::<Hash>(&key)? else {
         ctx.reply.array(0);
         return Ok(());
     };
-    ctx.reply.array(hash.len(now_ms));
-    hash.iter(now_ms).for_each(|(field, _)| ctx.reply.bulk(field));
+    ctx.reply.array(hash.len(now));
+    hash.iter(now).for_each(|(field, _)| ctx.reply.bulk(field));
     Ok(())
 }
 
 /// `HVALS key`
 pub(super) fn hvals(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    let now_ms = ctx.now_ms();
+    let now = ctx.now();
     let Some(hash) = ctx.ks.read_collection::<Hash>(&key)? else {
         ctx.reply.array(0);
         return Ok(());
     };
-    ctx.reply.array(hash.len(now_ms));
-    hash.iter(now_ms).for_each(|(_, value)| ctx.reply.bulk(value));
+    ctx.reply.array(hash.len(now));
+    hash.iter(now).for_each(|(_, value)| ctx.reply.bulk(value));
     Ok(())
 }
 
@@ -141,12 +141,12 @@ fn set_fields(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> Result<usize, CommandEr
     }
 
     let key = ctx.key(args, 1);
-    let now_ms = ctx.now_ms();
+    let now = ctx.now();
     let limits = &ctx.settings.encoding;
     let created = edit_or_insert_hash(ctx.ks, &key, args.from(2).step_by(2), |hash| {
         let mut created = 0;
         for at in (2..args.len()).step_by(2) {
-            created += usize::from(hash.insert(args.get(at), args.get(at + 1), now_ms, limits));
+            created += usize::from(hash.insert(args.get(at), args.get(at + 1), now, limits));
         }
         created
     })?;
@@ -160,11 +160,11 @@ pub(super) fn hsetnx(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let field = args.get(2);
     let value = args.get(3);
-    let now_ms = ctx.now_ms();
+    let now = ctx.now();
     let limits = &ctx.settings.encoding;
 
     let is_new = edit_or_insert_hash(ctx.ks, &key, [field], |hash| {
-        !hash.contains(field, now_ms) && hash.insert(field, value, now_ms, limits)
+        !hash.contains(field, now) && hash.insert(field, value, now, limits)
     })?;
 
     if is_new {
@@ -177,9 +177,9 @@ pub(super) fn hsetnx(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// `HDEL key field [field …]`
 pub(super) fn hdel(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    let now_ms = ctx.now_ms();
+    let now = ctx.now();
     let removed =
-        edit_hash(ctx.ks, &key, args.from(2), |hash| args.from(2).filter(|field| hash.remove(field, now_ms)).count())?;
+        edit_hash(ctx.ks, &key, args.from(2), |hash| args.from(2).filter(|field| hash.remove(field, now)).count())?;
     let removed = removed.unwrap_or(0);
 
     if removed > 0 {
@@ -196,7 +196,7 @@ pub(super) fn hdel(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// `HGETDEL key FIELDS numfields field [field …]`
 pub(super) fn hgetdel(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    let now_ms = ctx.now_ms();
+    let now = ctx.now();
     let fields = FieldArgs::parse(args, 2, 1, NUMFIELDS_ERROR)?;
 
     ctx.reply.array(fields.len());
@@ -204,8 +204,8 @@ pub(super) fn hgetdel(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let removed = edit_hash(ctx.ks, &key, fields.names(), |hash| {
         let mut removed = Vec::new();
         for field in fields.names() {
-            reply.optional_bulk(hash.get(field, now_ms));
-            if hash.remove(field, now_ms) {
+            reply.optional_bulk(hash.get(field, now));
+            if hash.remove(field, now) {
                 removed.push(field);
             }
         }
@@ -233,15 +233,15 @@ pub(super) fn hincrby(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let increment = args.integer(3)?;
     let key = ctx.key(args, 1);
     let field = args.get(2);
-    let now_ms = ctx.now_ms();
+    let now = ctx.now();
     let limits = &ctx.settings.encoding;
 
     // Errors occur only for an existing field, so a failure never leaves a newly created hash empty.
     let new = edit_or_insert_hash(ctx.ks, &key, [field], |hash| {
-        let old = hash.get(field, now_ms).map_or(Some(0), number::parse_i64);
+        let old = hash.get(field, now).map_or(Some(0), number::parse_i64);
         let old = old.ok_or(CommandError::coded("ERR hash value is not an integer"))?;
         let new = old.checked_add(increment).ok_or(CommandError::coded("ERR increment or decrement would overflow"))?;
-        hash.insert_keeping_deadline(field, itoa::Buffer::new().format(new).as_bytes(), now_ms, limits);
+        hash.insert_keeping_deadline(field, itoa::Buffer::new().format(new).as_bytes(), now, limits);
         Ok::<_, CommandError>(new)
     })??;
 
@@ -260,8 +260,8 @@ pub(super) fn hincrbyfloat(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandRes
 
     let key = ctx.key(args, 1);
     let field = args.get(2);
-    let now_ms = ctx.now_ms();
-    let old = edit_hash(ctx.ks, &key, [field], |hash| match hash.get(field, now_ms) {
+    let now = ctx.now();
+    let old = edit_hash(ctx.ks, &key, [field], |hash| match hash.get(field, now) {
         Some(value) => LongDouble::parse(value).ok_or(CommandError::coded("ERR hash value is not a float")),
         None => Ok(LongDouble::ZERO),
     })?;
@@ -294,11 +294,11 @@ fn set_keeping_deadline(
     field: &[u8],
     value: &[u8],
 ) -> Result<bool, CommandError> {
-    let now_ms = ctx.now_ms();
+    let now = ctx.now();
     let limits = &ctx.settings.encoding;
     Ok(edit_or_insert_hash(ctx.ks, key, [field], |hash| {
-        let expires = matches!(hash.deadline(field, now_ms), FieldDeadline::At(_));
-        hash.insert_keeping_deadline(field, value, now_ms, limits);
+        let expires = matches!(hash.deadline(field, now), FieldDeadline::At(_));
+        hash.insert_keeping_deadline(field, value, now, limits);
         expires
     })?)
 }
@@ -307,9 +307,9 @@ fn set_keeping_deadline(
 pub(super) fn hrandfield(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     if args.len() == 2 {
-        let now_ms = ctx.now_ms();
+        let now = ctx.now();
         let hash = ctx.ks.read_collection::<Hash>(&key)?;
-        let drawn = hash.as_deref().and_then(|hash| hash.random(ctx.rng, now_ms));
+        let drawn = hash.as_deref().and_then(|hash| hash.random(ctx.rng, now));
         ctx.reply.optional_bulk(drawn.map(|(field, _)| field));
         return Ok(());
     }
@@ -329,15 +329,15 @@ pub(super) fn hrandfield(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
 
 /// Writes `count` distinct fields, or `|count|` fields with repetitions if it is negative.
 fn reply_random_fields(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, count: i64, with_values: bool) -> CommandResult {
-    let now_ms = ctx.now_ms();
-    let Some(hash) = ctx.ks.read_collection::<Hash>(key)?.filter(|hash| hash.len(now_ms) > 0) else {
+    let now = ctx.now();
+    let Some(hash) = ctx.ks.read_collection::<Hash>(key)?.filter(|hash| hash.len(now) > 0) else {
         ctx.reply.array(0);
         return Ok(());
     };
 
     let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
     if count >= 0 {
-        let drawn = hash.random_distinct(ctx.rng, wanted, now_ms);
+        let drawn = hash.random_distinct(ctx.rng, wanted, now);
         write_pairs_header(&mut ctx.reply, drawn.len(), with_values);
         drawn.into_iter().for_each(|pair| write_pair(&mut ctx.reply, pair, with_values));
         return Ok(());
@@ -346,11 +346,11 @@ fn reply_random_fields(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, count: i64, with_va
     write_pairs_header(&mut ctx.reply, wanted, with_values);
     // If over a quarter of the fields have expired, collect the live ones once. Each random draw from the hash itself
     // might scan all of it to find a live field.
-    let live = (hash.len(now_ms) < hash.len_including_expired() / 4 * 3).then(|| Vec::from_iter(hash.iter(now_ms)));
+    let live = (hash.len(now) < hash.len_including_expired() / 4 * 3).then(|| Vec::from_iter(hash.iter(now)));
     for _ in 0..wanted {
         let drawn = match &live {
             Some(live) => ctx.rng.choice(live).copied(),
-            None => hash.random(ctx.rng, now_ms),
+            None => hash.random(ctx.rng, now),
         };
         if let Some(pair) = drawn {
             write_pair(&mut ctx.reply, pair, with_values);
@@ -382,7 +382,7 @@ fn write_pair(reply: &mut ReplyWriter<'_>, (field, value): FieldValue<'_>, with_
 pub(super) fn hscan(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let cursor = scan_args::parse_cursor(args, 2)?;
     let key = ctx.key(args, 1);
-    let now_ms = ctx.now_ms();
+    let now = ctx.now();
     let Some(hash) = ctx.ks.read_collection::<Hash>(&key)? else {
         scan_args::reply_empty_page(&mut ctx.reply);
         return Ok(());
@@ -391,7 +391,7 @@ pub(super) fn hscan(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let options = ScanArgs::parse(args, 3, ScannedType::Hash)?;
     scan_args::reply_page(&mut ctx.reply, |reply| {
         let mut written = 0;
-        let next_cursor = hash.scan(cursor, options.count, now_ms, |field, value| {
+        let next_cursor = hash.scan(cursor, options.count, now, |field, value| {
             if !options.matches(field) {
                 return;
             }

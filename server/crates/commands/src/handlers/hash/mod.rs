@@ -9,6 +9,7 @@ mod fields;
 #[cfg(test)]
 mod tests;
 
+use rondache_protocol::time::UnixTime;
 use rondache_request::{args::Args, error::CommandError};
 use rondache_store::{
     key::Key,
@@ -61,10 +62,10 @@ fn edit_hash<R>(
     change: impl FnOnce(&mut Hash) -> R,
 ) -> Result<Option<R>, WrongType> {
     let Some(mut hash) = ks.collection_mut::<Hash>(key)? else { return Ok(None) };
-    let Some(earliest_ms) = hash.earliest_deadline() else { return Ok(Some(change(&mut hash))) };
+    let Some(earliest) = hash.earliest_deadline() else { return Ok(Some(change(&mut hash))) };
     drop(hash);
 
-    remove_expired_fields(ks, key, names, earliest_ms);
+    remove_expired_fields(ks, key, names, earliest);
     let Some(mut hash) = ks.collection_mut::<Hash>(key)? else { return Ok(None) };
     let result = change(&mut hash);
     let has_deadlines = hash.earliest_deadline().is_some();
@@ -85,10 +86,10 @@ fn edit_or_insert_hash<R>(
     change: impl FnOnce(&mut Hash) -> R,
 ) -> Result<R, WrongType> {
     let mut hash = ks.collection_or_insert::<Hash>(key)?;
-    let Some(earliest_ms) = hash.earliest_deadline() else { return Ok(change(&mut hash)) };
+    let Some(earliest) = hash.earliest_deadline() else { return Ok(change(&mut hash)) };
     drop(hash);
 
-    remove_expired_fields(ks, key, names, earliest_ms);
+    remove_expired_fields(ks, key, names, earliest);
     let mut hash = ks.collection_or_insert::<Hash>(key)?;
     let result = change(&mut hash);
     let has_deadlines = hash.earliest_deadline().is_some();
@@ -110,20 +111,20 @@ fn remove_expired_fields(
     ks: &mut Keyspace<'_>,
     key: &Key<'_>,
     names: impl IntoIterator<Item = impl AsRef<[u8]>>,
-    earliest_ms: u64,
+    earliest: UnixTime,
 ) {
-    let now_ms = ks.now_ms();
-    if ks.command_context().role == ExpiryRole::Replica || earliest_ms > now_ms {
+    let now = ks.now();
+    if ks.command_context().role == ExpiryRole::Replica || earliest > now {
         return;
     }
 
     ks.expire_fields(key, |hash| {
         let mut taken = Vec::new();
         for name in names {
-            taken.extend(hash.take_if_expired(name.as_ref(), now_ms));
+            taken.extend(hash.take_if_expired(name.as_ref(), now));
             // Also remove up to two long-expired fields per name. The write adds at most one field per name, so expired
             // fields are removed faster than new fields arrive.
-            taken.extend(hash.take_expired(now_ms.saturating_sub(SWEEP_LAG_MAX_MS), 2));
+            taken.extend(hash.take_expired(now.saturating_sub(SWEEP_LAG_MAX_MS), 2));
         }
         taken
     });

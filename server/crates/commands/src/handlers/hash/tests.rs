@@ -9,11 +9,11 @@ fn field_is_hidden_from_its_deadline_on() {
     node.run_flattened("HSET h a 1 b 2");
     assert_eq!(node.run_flattened("HPEXPIRE h 1500 FIELDS 2 a none"), ":1 :-2");
 
-    node.now_ms += 1499;
+    node.now += 1499;
     assert_eq!(node.run_flattened("HGET h a"), "1");
     assert_eq!(node.run_flattened("HTTL h FIELDS 3 a b none"), ":0 :-1 :-2");
 
-    node.now_ms += 1;
+    node.now += 1;
     assert_eq!(node.run_flattened("HMGET h a b"), "$-1 2");
     assert_eq!(node.run_flattened("HLEN h"), ":2", "it counts until it is removed");
     assert_eq!(node.run_flattened("HGETALL h"), "b 2");
@@ -28,7 +28,7 @@ fn write_removes_expired_fields_on_replicas() {
     node.run_flattened("HSET h a 5");
     node.run_flattened("HPEXPIRE h 10 FIELDS 1 a");
     node.take_effects();
-    node.now_ms += 10;
+    node.now += 10;
     assert_eq!(node.run_flattened("HINCRBY h a 1"), ":1");
     assert_eq!(node.take_effects(), ["HDEL h a", "DEL h", "HINCRBY h a 1"]);
     assert_eq!(node.run_flattened("HTTL h FIELDS 1 a"), ":-1");
@@ -42,7 +42,7 @@ fn hash_is_deleted_with_its_last_field() {
     assert_eq!(node.run_flattened("EXISTS h"), ":0");
     node.run_flattened("HSET h a 1");
     node.run_flattened("HPEXPIRE h 5 FIELDS 1 a");
-    node.now_ms += 5;
+    node.now += 5;
     assert_eq!(node.run_flattened("HDEL h a"), ":0");
     assert_eq!(node.run_flattened("EXISTS h"), ":0");
 }
@@ -138,7 +138,7 @@ fn replica_has_the_same_fields_as_its_owner() {
     owner.run_flattened("HPERSIST h FIELDS 1 a");
     owner.replicate_to(&mut copy);
     assert_eq!(copy.run_flattened("HPTTL h FIELDS 3 a b c"), ":-1 :700 :500");
-    owner.now_ms += 500;
+    owner.now += 500;
     owner.run_flattened("HINCRBY h c 1");
     owner.replicate_to(&mut copy);
     assert_eq!(copy.run_flattened("HMGET h a b c"), "1 2 1");
@@ -151,7 +151,7 @@ fn replica_hides_expired_fields_but_does_not_delete_them() {
     let mut copy = Harness::without_ttl_jitter();
     owner.run_flattened("HSETEX h PX 500 FIELDS 1 a 1");
     owner.replicate_to(&mut copy);
-    copy.now_ms += 500;
+    copy.now += 500;
     assert_eq!(copy.run_flattened("HGET h a"), "$-1");
     assert_eq!(copy.run_flattened("EXISTS h"), ":1");
 }
@@ -194,8 +194,8 @@ fn a_count_that_does_not_match_is_refused() {
 fn write_removes_few_expired_fields_beside_its_own() {
     let mut node = Harness::without_ttl_jitter();
     (0..100).for_each(|field| drop(node.run_flattened(&format!("HSETEX h PX 10 FIELDS 1 {field} v"))));
-    node.now_ms += 10;
+    node.now += 10;
     assert_eq!([node.run_flattened("HDEL h 50"), node.run_flattened("HLEN h")], [":0", ":99"]);
-    node.now_ms += 1000;
+    node.now += 1000;
     assert_eq!([node.run_flattened("HDEL h 60"), node.run_flattened("HLEN h")], [":0", ":96"]);
 }

@@ -244,7 +244,7 @@ pub(super) fn brpop(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 fn pop_or_block(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, end: ListEnd) -> CommandResult {
     let keys = 1..args.len() - 1;
-    let timeout_ms = timeout::parse_seconds_timeout_ms(args, keys.end, ctx.now_ms())?;
+    let timeout_ms = timeout::parse_seconds_timeout_ms(args, keys.end, ctx.now())?;
 
     for index in keys.clone() {
         let key = ctx.key(args, index);
@@ -266,7 +266,7 @@ fn pop_or_block(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, end: ListEnd) -> Command
 /// `BLMPOP timeout numkeys key [key …] LEFT|RIGHT [COUNT count]`
 pub(super) fn blmpop(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let request = LmpopArgs::parse(args, 2)?;
-    let timeout_ms = timeout::parse_seconds_timeout_ms(args, 1, ctx.now_ms())?;
+    let timeout_ms = timeout::parse_seconds_timeout_ms(args, 1, ctx.now())?;
     let keys = request.keys.clone();
     if !request.pop_from_first_nonempty(ctx, |ctx, key| !ctx.must_yield_to_earlier_waiters(key))? {
         ctx.block(keys.map(|index| args.get(index).into()).collect(), timeout_ms, TimeoutReply::NullArray);
@@ -278,13 +278,13 @@ pub(super) fn blmpop(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 pub(super) fn blmove(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let from = ListEnd::parse(args, 3)?;
     let to = ListEnd::parse(args, 4)?;
-    let timeout_ms = timeout::parse_seconds_timeout_ms(args, 5, ctx.now_ms())?;
+    let timeout_ms = timeout::parse_seconds_timeout_ms(args, 5, ctx.now())?;
     move_or_block(ctx, args, from, to, timeout_ms)
 }
 
 /// `BRPOPLPUSH source destination timeout`
 pub(super) fn brpoplpush(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let timeout_ms = timeout::parse_seconds_timeout_ms(args, 3, ctx.now_ms())?;
+    let timeout_ms = timeout::parse_seconds_timeout_ms(args, 3, ctx.now())?;
     move_or_block(ctx, args, ListEnd::Tail, ListEnd::Head, timeout_ms)
 }
 

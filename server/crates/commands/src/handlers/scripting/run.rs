@@ -777,13 +777,13 @@ impl Host for ScriptRun<'_, '_, '_> {
         let node = self.ctx.node;
         let ran = self.began.elapsed();
         let mut threshold_ms = self.ctx.settings.busy_reply_ms;
-        let deadline_ms = self.ctx.settings.cluster.request_deadline_ms;
+        let request_deadline_ms = self.ctx.settings.cluster.request_deadline_ms;
         if threshold_ms == 0 {
             return ScriptControl::GoOn;
         }
-        if threshold_ms <= deadline_ms && node.cluster.routing.is_clustered() {
+        if threshold_ms <= request_deadline_ms && node.cluster.routing.is_clustered() {
             // Report the script as busy before remote requests time out, so that other nodes can reply `BUSY`.
-            threshold_ms = threshold_ms.min(deadline_ms - deadline_ms / 10);
+            threshold_ms = threshold_ms.min(request_deadline_ms - request_deadline_ms / 10);
         }
 
         let is_overdue = ran >= Duration::from_millis(threshold_ms);

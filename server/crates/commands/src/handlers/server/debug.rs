@@ -181,11 +181,11 @@ fn object(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     ensure_key_locked(ctx, &key);
     let entry = ctx.ks.peek_including_expired(&key).ok_or(CommandError::NoSuchKey)?;
 
-    let now_ms = ctx.ks.now_ms();
-    let payload_len = rdb::dump(entry.value(), now_ms).map_or(0, |payload| payload.len());
+    let now = ctx.ks.now();
+    let payload_len = rdb::dump(entry.value(), now).map_or(0, |payload| payload.len());
     let access = entry.access_clock();
-    let idle_s = ((now_ms / 1000) as u32 & ACCESS_MAX).wrapping_sub(access) & ACCESS_MAX;
-    let frequency = lfu::decayed_count(access, (now_ms / 60_000) as u32, ctx.settings.lfu_decay_minutes);
+    let idle_s = (now.as_secs() as u32 & ACCESS_MAX).wrapping_sub(access) & ACCESS_MAX;
+    let frequency = lfu::decayed_count(access, now.as_mins() as u32, ctx.settings.lfu_decay_minutes);
 
     let text = format!(
         "Value at:0x0 refcount:1 encoding:{} serializedlength:{} lru:{access} lru_seconds_idle:{idle_s} \
@@ -224,12 +224,12 @@ fn stringmatch(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// `DEBUG DIGEST`: equal content gives an equal digest, whatever its encoding, and the order of keys and members.
 fn digest_all(ctx: &mut Ctx<'_, '_>) {
-    let now_ms = ctx.ks.now_ms();
+    let now = ctx.ks.now();
     let mut digest = 0;
     for db in 0..DATABASES {
         ctx.ks.select_db(db);
         ctx.ks.for_each_entry(|entry| {
-            digest ^= digest_parts(&[&db.to_le_bytes(), entry.key(), &digest_value(entry, now_ms).to_le_bytes()]);
+            digest ^= digest_parts(&[&db.to_le_bytes(), entry.key(), &digest_value(entry, now).to_le_bytes()]);
         });
     }
     ctx.reply.simple(&digest_to_hex(digest));
@@ -241,7 +241,7 @@ fn digest_values(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) {
     for bytes in args.from(2) {
         let key = ctx.ks.key(bytes);
         ensure_key_locked(ctx, &key);
-        let digest = ctx.ks.peek(&key).map_or(0, |entry| digest_value(entry, ctx.ks.now_ms()));
+        let digest = ctx.ks.peek(&key).map_or(0, |entry| digest_value(entry, ctx.ks.now()));
         ctx.reply.simple(&digest_to_hex(digest));
     }
 }
@@ -329,11 +329,11 @@ fn key_names(ctx: &mut Ctx<'_, '_>) -> Vec<Box<[u8]>> {
 fn dump_and_restore_key(ctx: &mut Ctx<'_, '_>, name: &[u8]) -> CommandResult {
     let key = ctx.ks.key(name);
     ensure_key_locked(ctx, &key);
-    let now_ms = ctx.ks.now_ms();
+    let now = ctx.ks.now();
     // The key may have been deleted since the list of names was made.
     let Some(entry) = ctx.ks.peek(&key) else { return Ok(()) };
     let access = entry.access_clock();
-    let Some(payload) = rdb::dump(entry.value(), now_ms) else { return Ok(()) };
+    let Some(payload) = rdb::dump(entry.value(), now) else { return Ok(()) };
     let value = rdb::restore(&payload, &ctx.settings.encoding, rdb::RestoreChecks::ALL)?;
     ctx.ks.put_restored(&key, value, Ttl::Keep);
     ctx.ks.set_access(&key, access);

@@ -9,6 +9,7 @@ use std::{
 use rondache_config::{parameters, settings::EvictionPolicy, shield::show_prefix, sizes::human_size};
 use rondache_connections::{client::ClientFacts, hub::channels::SubscriptionKind};
 use rondache_node::{Node, report::stats::WorkerStats, state::waits::WaitCause};
+use rondache_protocol::time::UnixTime;
 use rondache_request::{REDIS_VERSION, args::Args, error::CommandResult, table};
 use rondache_store::databases::DbSize;
 use rondache_system::{clock, os};
@@ -93,7 +94,7 @@ const SECONDS_PER_DAY: u64 = 86_400;
 fn server_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     let settings = ctx.node.settings.load();
     let now_us = clock::unix_us();
-    let uptime_s = (now_us / 1000).saturating_sub(ctx.node.started_ms) / 1000;
+    let uptime_s = UnixTime::from_ms(now_us / 1000).ms_since(ctx.node.started_at) / 1000;
     let hz = parameters::lookup("hz").map(|parameter| parameter.get(&settings)).unwrap_or_default();
     let executable = std::env::current_exe().map(|path| path.display().to_string()).unwrap_or_default();
     let config_file = settings.file.as_ref().map(|path| path.display().to_string()).unwrap_or_default();
@@ -157,8 +158,8 @@ fn clients_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     report.field("total_blocking_keys", blocking_keys);
     report.field("total_blocking_keys_on_nokey", blocking_keys_on_nokey);
 
-    let paused_ms = ctx.node.pause.remaining_ms(ctx.now_ms());
-    let actions = if ctx.node.pause.delays_command(false, ctx.now_ms()) { "all" } else { "write" };
+    let paused_ms = ctx.node.pause.remaining_ms(ctx.now());
+    let actions = if ctx.node.pause.delays_command(false, ctx.now()) { "all" } else { "write" };
     report.field("paused_reason", paused_ms.map_or("none", |_| "client_pause"));
     report.field("paused_actions", paused_ms.map_or("none", |_| actions));
     report.field("paused_timeout_milliseconds", paused_ms.unwrap_or(0));
@@ -371,8 +372,8 @@ fn persistence_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     report.field("async_loading", 0);
     if snapshots.is_loading() {
         let (loaded, total) = snapshots.load_progress();
-        let seconds = ctx.now_ms().saturating_sub(ctx.node.started_ms) / 1000;
-        report.field("loading_start_time", ctx.node.started_ms / 1000);
+        let seconds = ctx.now().ms_since(ctx.node.started_at) / 1000;
+        report.field("loading_start_time", ctx.node.started_at.as_secs());
         report.field("loading_total_bytes", total);
         report.field("loading_loaded_bytes", loaded);
         report.field("loading_loaded_perc", format_args!("{:.2}", loaded as f64 * 100.0 / total.max(1) as f64));
@@ -384,7 +385,7 @@ fn persistence_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     let (keys_saved, keys_total) = if state.is_saving() { snapshots.save_progress() } else { (0, 0) };
     report.field("rdb_changes_since_last_save", changes.abs_diff(state.saved_changes));
     report.field("rdb_bgsave_in_progress", u8::from(state.is_saving()));
-    report.field("rdb_last_save_time", state.saved_ms.unwrap_or(ctx.node.started_ms) / 1000);
+    report.field("rdb_last_save_time", state.saved_at.unwrap_or(ctx.node.started_at).as_secs());
     report.field("rdb_last_bgsave_status", if state.failure.is_some() { "err" } else { "ok" });
     report.field("rdb_saves", state.begun);
     report.field("rdb_last_bgsave_time_sec", seconds(state.took));
@@ -564,9 +565,9 @@ fn keyspace_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
 }
 
 fn shield_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
-    let now_ms = ctx.now_ms();
+    let now = ctx.now();
     let rules = &ctx.settings.shield;
-    let reports: Vec<_> = rules.iter().map(|rule| (rule, rule.report(now_ms))).collect();
+    let reports: Vec<_> = rules.iter().map(|rule| (rule, rule.report(now))).collect();
     report.field("shield_rules", rules.len());
     report.field("shield_loads", reports.iter().map(|(_, report)| report.loads).sum::<u64>());
     report.field("shield_loads_saved", reports.iter().map(|(_, report)| report.saved).sum::<u64>());

@@ -74,7 +74,7 @@ fn graph(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let Some(event) = requested_event(ctx, args) else {
         return Err(CommandError::err(format_args!("No samples available for event '{name}'")));
     };
-    let text = render_graph(&name, &event, clock::unix_ms() / 1000);
+    let text = render_graph(&name, &event, clock::unix_time().as_secs());
     ctx.reply.verbatim(*b"txt", text.as_bytes());
     Ok(())
 }

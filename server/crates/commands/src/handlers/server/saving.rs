@@ -45,8 +45,8 @@ pub(super) fn bgsave(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// `LASTSAVE`
 pub(super) fn lastsave(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
-    let saved_ms = ctx.node.snapshots.state().saved_ms.unwrap_or(ctx.node.started_ms);
-    ctx.reply.integer((saved_ms / 1000) as i64);
+    let saved_at = ctx.node.snapshots.state().saved_at.unwrap_or(ctx.node.started_at);
+    ctx.reply.integer(saved_at.as_secs() as i64);
     Ok(())
 }
 

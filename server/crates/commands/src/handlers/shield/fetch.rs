@@ -101,16 +101,16 @@ pub(super) fn fetch(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     }
 
     ctx.reply.array(3);
-    let deadline_ms = reply_value_and_get_deadline(ctx, &key)?;
+    let deadline = reply_value_and_get_deadline(ctx, &key)?;
     let suffix = if is_renewal { RENEWAL_SUFFIX } else { "" };
     match token {
         Some(Token(token)) => ctx.reply.bulk(format!("{token:016x}{suffix}").as_bytes()),
         None => ctx.reply.null(),
     }
-    ctx.reply.integer(match deadline_ms {
+    ctx.reply.integer(match deadline {
         None => missing_ms.into(),
         Some(None) => -1,
-        Some(Some(deadline_ms)) => deadline_ms.saturating_sub(ctx.now_ms()) as i64,
+        Some(Some(deadline)) => deadline.ms_since(ctx.now()) as i64,
     });
     Ok(())
 }
@@ -162,8 +162,8 @@ pub(super) fn fill(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         4 => Ttl::Clear,
         6 => {
             let form = ExpireForm::from_option_name(args.get(4)).ok_or(CommandError::Syntax)?;
-            let expiry = Expiry::parse_positive(ctx.spec.name, form, args.get(5), ctx.now_ms())?;
-            Ttl::At(ctx.jittered_deadline_ms(&key, expiry))
+            let expiry = Expiry::parse_positive(ctx.spec.name, form, args.get(5), ctx.now())?;
+            Ttl::At(ctx.jittered_deadline(&key, expiry))
         }
         _ => return Err(CommandError::Syntax),
     };

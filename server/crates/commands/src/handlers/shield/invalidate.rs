@@ -13,7 +13,7 @@ use crate::handlers::ctx::Ctx;
 /// `INVALIDATE prefix`: replies with the number of deleted keys.
 pub(super) fn invalidate(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let prefix = args.get(1);
-    let now_ms = ctx.now_ms();
+    let now = ctx.now();
     check_no_wildcard(prefix).map_err(CommandError::err)?;
     if prefix.is_empty() {
         return Err(CommandError::err("the prefix must not be empty: FLUSHDB deletes all keys"));
@@ -24,13 +24,13 @@ pub(super) fn invalidate(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
     let client = &ctx.session.client;
     let id =
         ctx.ks.command_context().write_id.map_or((client.id, client.received_bytes()), |id| (id.origin, id.number));
-    let begun = ctx.node.resume_invalidation(id, now_ms).filter(|walk| walk.prefix() == prefix);
+    let begun = ctx.node.resume_invalidation(id, now).filter(|walk| walk.prefix() == prefix);
     let mut walk = begun.unwrap_or_else(|| {
         PrefixInvalidation::new(prefix, ctx.slots_requested_by_entry_node().unwrap_or_else(SlotMask::all))
     });
 
     if !ctx.ks.invalidate_prefix_step(&mut walk) {
-        ctx.node.suspend_invalidation(id, walk, now_ms);
+        ctx.node.suspend_invalidation(id, walk, now);
         return Err(CommandError::Pending);
     }
 

@@ -119,10 +119,10 @@ fn write_rule(ctx: &mut Ctx<'_, '_>, rule: &Rule) {
 /// `SHIELD STATS [prefix]`: the counters of one rule, or those of each.
 fn stats(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) {
     let settings = ctx.node.settings.load();
-    let now_ms = ctx.now_ms();
+    let now = ctx.now();
     if args.len() > 2 {
         return match settings.shield.by_exact_prefix(args.get(2)) {
-            Some(rule) => write_rule_stats(ctx, &rule.report(now_ms)),
+            Some(rule) => write_rule_stats(ctx, &rule.report(now)),
             None => ctx.reply.null(),
         };
     }
@@ -130,7 +130,7 @@ fn stats(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) {
     ctx.reply.map(settings.shield.len());
     for rule in settings.shield.iter() {
         ctx.reply.bulk(&rule.prefix);
-        write_rule_stats(ctx, &rule.report(now_ms));
+        write_rule_stats(ctx, &rule.report(now));
     }
 }
 

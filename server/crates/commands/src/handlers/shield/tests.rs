@@ -2,7 +2,7 @@
 
 use rondache_store::shield::load::{EXISTENCE_SHOWN_GRACE_MS, OWN_LEASE_WAIT_MS};
 
-use crate::executor::harness::{Harness, NOW_MS};
+use crate::executor::harness::{Harness, NOW};
 
 const NIL: &str = "$-1|";
 const BLOCKED_REPLY: &str = "(blocked)";
@@ -52,9 +52,9 @@ fn short_first_ttl_from_expire_makes_no_key_due() {
 fn one_client_loads_a_due_key_while_the_others_get_the_old_value() {
     let mut harness = node_with_shield_rule("EARLY 10s");
     harness.run("SET page:1 old EX 100");
-    harness.now_ms += 89_999;
+    harness.now += 89_999;
     assert_eq!(harness.run("GET page:1"), "$3|old|");
-    harness.now_ms += 1;
+    harness.now += 1;
     assert_eq!(harness.run("GET page:1"), NIL);
     assert_eq!(run_as_new_client(&mut harness, "GET page:1"), "$3|old|");
     assert_eq!(harness.run("MGET page:1 page:2"), "*2|$3|old|$-1|");
@@ -67,11 +67,11 @@ fn one_client_loads_a_due_key_while_the_others_get_the_old_value() {
 fn lease_that_brings_nothing_passes_to_one_other_client() {
     let mut harness = node_with_shield_rule("EARLY 10s LEASE 1s");
     harness.run("SET page:1 old EX 100");
-    harness.now_ms += 95_000;
+    harness.now += 95_000;
     assert_eq!(harness.run("GET page:1"), NIL);
-    harness.now_ms += 999;
+    harness.now += 999;
     assert_eq!(run_as_new_client(&mut harness, "GET page:1"), "$3|old|");
-    harness.now_ms += 1;
+    harness.now += 1;
     assert_eq!(harness.run("GET page:1"), NIL);
     assert_eq!(run_as_new_client(&mut harness, "GET page:1"), "$3|old|");
 }
@@ -82,11 +82,11 @@ fn nobody_waits_for_a_key_that_is_never_filled() {
     assert_eq!(harness.run("GET page:1"), NIL);
     assert_eq!(run_as_new_client(&mut harness, "GET page:1"), BLOCKED_REPLY);
     for _ in 0..5 {
-        harness.now_ms += 1000;
+        harness.now += 1000;
         assert_eq!(run_as_new_client(&mut harness, "GET page:1"), NIL);
         assert_eq!(run_as_new_client(&mut harness, "GET page:1"), NIL);
     }
-    harness.now_ms += 4000;
+    harness.now += 4000;
     assert_eq!(harness.run("GET page:1"), NIL);
     assert_eq!(run_as_new_client(&mut harness, "GET page:1"), BLOCKED_REPLY, "it was forgotten");
 }
@@ -96,10 +96,10 @@ fn client_that_looks_twice_before_it_loads_gets_nil_twice() {
     let mut harness = node_with_shield_rule("EARLY 10s");
     assert_eq!([harness.run("GET page:1"), harness.run("GET page:1")], [NIL, NIL]);
     assert_eq!(harness.run("GET page:1"), BLOCKED_REPLY);
-    harness.now_ms += u64::from(OWN_LEASE_WAIT_MS);
+    harness.now += u64::from(OWN_LEASE_WAIT_MS);
     assert_eq!(harness.run("GET page:1"), NIL, "it is alone, and would wait for itself");
     harness.run("SET page:2 old EX 100");
-    harness.now_ms += 95_000;
+    harness.now += 95_000;
     assert_eq!([harness.run("GET page:2"), harness.run("GET page:2")], [NIL, NIL]);
     assert_eq!(harness.run("GET page:2"), "$3|old|");
 }
@@ -111,9 +111,9 @@ fn value_that_was_loaded_before_a_deletion_lives_for_a_moment_only() {
     {
         let mut harness = node_with_shield_rule("");
         harness.run("GET page:1");
-        harness.now_ms += 500;
+        harness.now += 500;
         run_to_completion(&mut harness, deletion);
-        harness.now_ms += 500;
+        harness.now += 500;
         harness.run("SET page:1 old EX 100");
 
         let life_ms = ttl_ms(&mut harness, "page:1");
@@ -124,9 +124,9 @@ fn value_that_was_loaded_before_a_deletion_lives_for_a_moment_only() {
             assert_eq!(ttl_ms(&mut harness, "page:1"), life_ms, "{line}");
         }
 
-        harness.now_ms += 1999;
+        harness.now += 1999;
         assert_eq!(harness.run("GET page:1"), "$3|old|");
-        harness.now_ms += 1;
+        harness.now += 1;
         assert_eq!([harness.run("GET page:1"), run_as_new_client(&mut harness, "GET page:1")], [NIL, "$3|old|"]);
     }
 }
@@ -135,11 +135,11 @@ fn value_that_was_loaded_before_a_deletion_lives_for_a_moment_only() {
 fn value_that_was_loaded_after_the_last_change_keeps_its_ttl() {
     let mut harness = node_with_shield_rule("");
     harness.run("SET page:1 old EX 100");
-    harness.now_ms += 5000;
+    harness.now += 5000;
     harness.run("DEL page:1");
-    harness.now_ms += 200;
+    harness.now += 200;
     harness.run("GET page:1");
-    harness.now_ms += 50;
+    harness.now += 50;
     harness.run("SET page:1 new EX 100");
     assert_eq!(ttl_ms(&mut harness, "page:1"), 100_000);
 }
@@ -151,9 +151,9 @@ fn locks_keep_their_ttl_and_are_never_due() {
     harness.run("SETNX page:flag 1");
     harness.eval("return redis.call('SET', KEYS[1], '1', 'EX', '100')", "1 page:script");
     harness.run("SET page:short 1 EX 39");
-    harness.now_ms += 35_000;
+    harness.now += 35_000;
     assert_eq!(harness.run("GET page:short"), "$1|1|");
-    harness.now_ms += 64_000;
+    harness.now += 64_000;
     for key in ["page:lock", "page:flag", "page:script"] {
         assert_eq!(harness.run(&format!("GET {key}")), "$1|1|", "{key}");
     }
@@ -164,9 +164,9 @@ fn locks_keep_their_ttl_and_are_never_due() {
 fn set_nx_replaces_a_due_value_that_a_client_is_loading() {
     let mut harness = node_with_shield_rule("EARLY 10s");
     harness.run("SET page:1 old EX 100");
-    harness.now_ms += 95_000;
+    harness.now += 95_000;
     assert_eq!(harness.run("SET page:1 new NX EX 100"), NIL);
-    harness.now_ms += u64::from(EXISTENCE_SHOWN_GRACE_MS);
+    harness.now += u64::from(EXISTENCE_SHOWN_GRACE_MS);
     assert_eq!(harness.run("GET page:1"), NIL);
     assert_eq!(harness.run("SET page:1 new NX EX 100"), "+OK|");
     assert_eq!(harness.run("GET page:1"), "$3|new|");
@@ -176,7 +176,7 @@ fn set_nx_replaces_a_due_value_that_a_client_is_loading() {
 fn reads_in_transactions_and_scripts_are_plain() {
     let mut harness = node_with_shield_rule("EARLY 10s");
     harness.run("SET page:1 old EX 100");
-    harness.now_ms += 95_000;
+    harness.now += 95_000;
     let script = "return {redis.call('GET', KEYS[1]), redis.call('GET', KEYS[2])}";
     assert_eq!(harness.eval(script, "2 page:1 page:2"), "*2|$3|old|$-1|");
     for line in ["MULTI", "GET page:1", "GET page:2"] {
@@ -190,7 +190,7 @@ fn reads_in_transactions_and_scripts_are_plain() {
 fn commands_that_change_a_key_return_its_value_although_it_is_due() {
     let mut harness = node_with_shield_rule("EARLY 10s");
     harness.run("SET page:1 old EX 100");
-    harness.now_ms += 95_000;
+    harness.now += 95_000;
     assert_eq!(harness.run("SET page:1 new GET"), "$3|old|");
     assert_eq!(harness.run("GETDEL page:1"), "$3|new|");
     harness.run("RPUSH page:list a");
@@ -207,15 +207,15 @@ fn replica_has_the_final_deadline_and_knows_what_is_in_doubt() {
 
     harness.run("SET page:1 old EX 100");
     harness.run("SET page:lock 1 NX EX 100");
-    let deadline_ms = NOW_MS + ttl_ms(&mut harness, "page:1") as u64;
+    let deadline = NOW + ttl_ms(&mut harness, "page:1") as u64;
     let mut replica = node_with_shield_rule("");
     harness.run("SET page:2 v EX 5");
     assert_eq!(
         harness.take_effects(),
         [
-            format!("SET page:1 old PXAT {deadline_ms} MARKS 2"),
-            format!("SET page:lock 1 PXAT {} MARKS 1", NOW_MS + 100_000),
-            format!("SET page:2 v PXAT {} MARKS 4", NOW_MS + 5000),
+            format!("SET page:1 old PXAT {deadline} MARKS 2"),
+            format!("SET page:lock 1 PXAT {} MARKS 1", NOW + 100_000),
+            format!("SET page:2 v PXAT {} MARKS 4", NOW + 5000),
         ]
     );
 
@@ -287,11 +287,11 @@ fn released_key_is_loaded_by_the_next_client() {
 fn client_with_tokens_ends_a_lease_that_lasts_too_long_for_it() {
     let mut harness = node_with_shield_rule("");
     let first = fetch_lease_token(&mut harness, "page:1");
-    harness.now_ms += 1000;
+    harness.now += 1000;
     assert_eq!(harness.run("FETCH page:1 WAIT 0 LEASE 1001"), "*3|$-1|$-1|:0|");
     let reply = harness.run("FETCH page:1 WAIT 0 LEASE 1000");
     assert!(reply.starts_with("*3|$-1|$16|"), "{reply}");
-    harness.now_ms += 7000;
+    harness.now += 7000;
     assert_eq!(harness.run(&format!("FILL page:1 {first} v")), "+OK|", "the key has not changed");
     assert!(harness.run_flattened("SHIELD STATS page:").contains("lease_ms :16000"));
 }
@@ -323,9 +323,9 @@ fn rules_are_shown_in_the_words_that_set_them() {
 fn counters_show_what_the_shield_saves() {
     let mut harness = node_with_shield_rule("EARLY 10s");
     harness.run("GET page:1");
-    harness.now_ms += 40;
+    harness.now += 40;
     harness.run("SET page:1 v EX 100");
-    harness.now_ms += 95_000;
+    harness.now += 95_000;
     harness.run("GET page:1");
     (0..5).for_each(|_| drop(run_as_new_client(&mut harness, "GET page:1")));
 
@@ -342,12 +342,12 @@ fn counters_show_what_the_shield_saves() {
 fn conflicting_loads_cause_one_reload() {
     let mut harness = node_with_shield_rule("WAIT 0");
     assert_eq!([harness.run("MGET page:1"), run_as_new_client(&mut harness, "MGET page:1")], ["*1|$-1|"; 2]);
-    harness.now_ms += 1400;
+    harness.now += 1400;
     harness.run("SET page:1 a EX 300");
     harness.run("SET page:1 b EX 300");
-    harness.now_ms += 1600;
+    harness.now += 1600;
     assert_eq!([harness.run("GET page:1"), harness.run("GET page:1")], [NIL, "$1|b|"]);
-    harness.now_ms += 1400;
+    harness.now += 1400;
     harness.run("SET page:1 c EX 300");
     assert_eq!(ttl_ms(&mut harness, "page:1"), 300_000);
     assert!(harness.run_flattened("SHIELD STATS page:").contains("nils_without_lease :1"));
@@ -388,7 +388,7 @@ fn lease_duration_adapts_to_hash_load_times() {
     for (pause_ms, line) in
         [(0, "HGETALL page:1"), (7000, "HGETALL page:1"), (1000, "HSET page:1 a 1"), (9000, "HSET page:1 b 2")]
     {
-        harness.now_ms += pause_ms;
+        harness.now += pause_ms;
         harness.run(line);
     }
     assert!(harness.run_flattened("SHIELD STATS page:").contains("lease_ms :16000"));
@@ -415,7 +415,7 @@ fn value_that_the_origin_has_lost_does_not_come_back() {
 fn lock_that_follows_exists_is_never_due() {
     let mut harness = node_with_shield_rule("");
     assert_eq!([harness.run("EXISTS page:1"), harness.run("SET page:1 me NX EX 100")], [":0|", "+OK|"]);
-    harness.now_ms += 99_000;
+    harness.now += 99_000;
     assert_eq!(harness.run("GET page:1"), "$2|me|");
 }
 
@@ -427,7 +427,7 @@ fn getex_is_a_get_and_renews_no_value_that_it_hides() {
         [NIL, PENDING_REPLY]
     );
     harness.run("SET page:1 old EX 100");
-    harness.now_ms += 95_000;
+    harness.now += 95_000;
     assert_eq!((harness.run("GETEX page:1 EX 100").as_str(), ttl_ms(&mut harness, "page:1")), (NIL, 5000));
     assert_eq!(run_as_new_client(&mut harness, "GETEX page:1"), "$3|old|");
 }
@@ -446,7 +446,7 @@ fn mget_waits_unless_it_has_got_a_lease() {
 fn key_that_the_origin_lacks_costs_no_more_time_than_a_load() {
     let mut harness = node_with_shield_rule("LOADS 1");
     harness.run("GET page:real");
-    harness.now_ms += 5;
+    harness.now += 5;
     harness.run("SET page:real v");
 
     assert_eq!(
@@ -454,10 +454,10 @@ fn key_that_the_origin_lacks_costs_no_more_time_than_a_load() {
         [NIL, BLOCKED_REPLY]
     );
 
-    harness.now_ms += 110;
+    harness.now += 110;
     assert_eq!([run_as_new_client(&mut harness, "GET page:absent"), harness.run("GET page:2")], [NIL, NIL]);
 
-    harness.now_ms += 1000;
+    harness.now += 1000;
     harness.run("DEL page:absent");
     assert_eq!(
         [harness.run("GET page:absent"), run_as_new_client(&mut harness, "GET page:absent")],
@@ -470,7 +470,7 @@ fn node_with_stale_value() -> Harness {
     let mut harness = node_with_shield_rule("STALE 5m");
     harness.run("SET page:1 old EX 5");
     harness.run("SET page:lock me NX EX 5");
-    harness.now_ms += 5000;
+    harness.now += 5000;
     harness
 }
 
@@ -487,7 +487,7 @@ fn stale_value_serves_all_but_one_client_for_each_lease() {
             assert_eq!(harness.run(line), reply);
         }
         assert_eq!(harness.eval("return redis.call('GET', KEYS[1])", "1 page:1"), "$3|old|");
-        harness.now_ms += 3000;
+        harness.now += 3000;
     }
 
     assert_eq!([harness.run("GET page:1"), run_as_new_client(&mut harness, "GET page:1")], [NIL, NIL]);
@@ -513,7 +513,7 @@ fn any_deletion_ends_a_stale_value() {
 fn locks_and_values_in_doubt_are_never_stale() {
     let mut harness = node_with_stale_value();
     ["GET page:2", "DEL page:2", "SET page:2 old EX 1"].iter().for_each(|line| drop(harness.run(line)));
-    harness.now_ms += 4000;
+    harness.now += 4000;
     for line in ["GET page:2", "GET page:lock"] {
         assert_eq!(harness.run(line), NIL);
         assert!([NIL, BLOCKED_REPLY].contains(&run_as_new_client(&mut harness, line).as_str()), "{line}");
@@ -582,22 +582,22 @@ fn key_exists_for_all_reads_and_deletions_or_for_none() {
 
         for _ in 0..100 {
             for (node, ttl_ms) in nodes.iter_mut().zip([5000, 5000 + stale_ms]) {
-                node.now_ms += 100_000;
+                node.now += 100_000;
                 node.run(&format!("SET page:1 v PX {ttl_ms}"));
-                node.now_ms += 3000;
+                node.now += 3000;
             }
 
             for _ in 0..5 {
                 let pause_ms = random.u64(..2000);
                 let index = random.usize(..EXISTENCE_CHECKS.len());
-                nodes.iter_mut().for_each(|node| node.now_ms += pause_ms);
+                nodes.iter_mut().for_each(|node| node.now += pause_ms);
                 for line in EXISTENCE_CHECKS[index].split('|') {
                     let [seen, wanted] = nodes.each_mut().map(|node| run_to_completion(node, line));
                     assert_eq!(seen, wanted, "{line}, seed {seed}");
                 }
 
                 let pause_ms = random.u64(..u64::from(EXISTENCE_SHOWN_GRACE_MS));
-                nodes.iter_mut().for_each(|node| node.now_ms += pause_ms);
+                nodes.iter_mut().for_each(|node| node.now += pause_ms);
                 for (read, may_load) in [("GET page:1", index >= DIRECT_CHECK_COUNT), ("MGET page:1", false)] {
                     let [seen, wanted] = nodes.each_mut().map(|node| run_as_new_client(node, read));
                     assert!(
@@ -634,7 +634,7 @@ fn client_that_always_asks_first_loads_a_stale_key_after_one_lease() {
         let mut harness = node_with_stale_value();
         for _ in 0..=3 {
             assert_eq!([harness.run(question), harness.run("GET page:1")], [yes, "$3|old|"]);
-            harness.now_ms += 1000;
+            harness.now += 1000;
         }
         assert_eq!(harness.run("EXISTS page:1"), ":0|");
         assert!(harness.take_effects().contains(&"DEL page:1".to_owned()));
@@ -644,7 +644,7 @@ fn client_that_always_asks_first_loads_a_stale_key_after_one_lease() {
 /// Simulates a load from the origin: a GET that misses, a pause of `load_ms`, and a SET.
 fn simulate_load(harness: &mut Harness, key: &str, load_ms: u64) {
     assert_eq!(run_as_new_client(harness, &format!("GET {key}")), NIL);
-    harness.now_ms += load_ms;
+    harness.now += load_ms;
     harness.run(&format!("SET {key} v EX 300"));
 }
 
@@ -652,7 +652,7 @@ fn simulate_load(harness: &mut Harness, key: &str, load_ms: u64) {
 fn default_wait_is_short_and_slow_loads_bring_advice_instead() {
     let mut harness = node_with_shield_rule("");
     assert_eq!([harness.run("GET page:1"), run_as_new_client(&mut harness, "GET page:1")], [NIL, BLOCKED_REPLY]);
-    harness.now_ms += 100;
+    harness.now += 100;
     assert_eq!(run_as_new_client(&mut harness, "GET page:1"), NIL);
     simulate_load(&mut harness, "page:2", 600);
     assert!(harness.node().cluster_status_with_own_stats(0).hints.is_empty());
@@ -666,7 +666,7 @@ fn exceptionally_slow_load_is_in_doubt_without_a_longer_lease() {
     (0..20).for_each(|number| simulate_load(&mut harness, &format!("page:{number}"), 5));
     harness.run("GET page:slow");
     harness.run("DEL page:slow");
-    harness.now_ms += 31_000;
+    harness.now += 31_000;
     harness.run("SET page:slow old EX 300");
     assert_eq!(ttl_ms(&mut harness, "page:slow"), 1 + 2 * 3000);
 }
@@ -689,7 +689,7 @@ fn load_that_begins_within_lag_after_a_change_is_in_doubt() {
         for (load, pause_ms) in loads.into_iter().flat_map(|load| [500, 19_999, certain_ms].map(|ms| (load, ms))) {
             let mut harness = node_with_shield_rule("LAG 20s");
             run_to_completion(&mut harness, change);
-            harness.now_ms += pause_ms;
+            harness.now += pause_ms;
             load(&mut harness);
 
             let wanted_ms = if pause_ms < certain_ms { 9000..=29_000 } else { 320_000..=323_000 };
@@ -708,12 +708,12 @@ fn lag_costs_one_load_for_each_lease_and_only_for_changed_keys() {
 
     let token = fetch_lease_token(&mut harness, "page:10");
     harness.run(&format!("RELEASE page:10 {token} ABSENT 300"));
-    harness.now_ms += 2999;
+    harness.now += 2999;
     assert_eq!([harness.run("GET page:1"), harness.run("FETCH page:10")], ["$1|v|", "*3|$-1|$-1|:1|"]);
 
-    harness.now_ms += 1;
+    harness.now += 1;
     simulate_load(&mut harness, "page:1", 0);
-    harness.now_ms += 3000;
+    harness.now += 3000;
     simulate_load(&mut harness, "page:1", 5);
     assert_eq!(ttl_ms(&mut harness, "page:1"), 300_000);
 }

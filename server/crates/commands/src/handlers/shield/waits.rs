@@ -49,7 +49,7 @@ impl Ctx<'_, '_> {
     /// Whether the key is missing, or only kept by its rule's `STALE` period.
     pub(crate) fn is_missing_or_stale(&self, key: &Key<'_>) -> bool {
         let Some(entry) = self.ks.peek(key) else { return true };
-        entry.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= self.now_ms())
+        entry.deadline().is_some_and(|deadline| deadline <= self.now())
     }
 
     /// Whether the read has already waited for a load.

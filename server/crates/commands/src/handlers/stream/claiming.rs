@@ -1,6 +1,6 @@
 //! XCLAIM and XAUTOCLAIM: give pending entries to another consumer.
 
-use rondache_protocol::resp::writer::ReplyWriter;
+use rondache_protocol::{resp::writer::ReplyWriter, time::UnixTime};
 use rondache_request::{
     args::Args,
     error::{CommandError, CommandResult},
@@ -23,16 +23,16 @@ const AUTOCLAIM_ATTEMPTS_PER_ENTRY: usize = 10;
 /// [LASTID id]`
 pub(super) fn xclaim(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    let now_ms = ctx.now_ms();
+    let now = ctx.now();
     let missing = || no_key_or_group_error(key.bytes, args.get(2), "");
     let stream = ctx.ks.stream_mut(&key)?.ok_or_else(missing)?;
     let (group, log) = stream.group_mut(args.get(2)).ok_or_else(missing)?;
 
     let min_idle_ms = parse_min_idle_ms(args, "XCLAIM")?;
     let ids: Vec<Id> = args.from(5).map_while(|text| Id::parse(text, 0)).collect();
-    let options = ClaimOptions::parse(args, 5 + ids.len(), now_ms)?;
+    let options = ClaimOptions::parse(args, 5 + ids.len(), now)?;
 
-    let mut claim = ClaimingConsumer::begin(group, args.get(3), now_ms);
+    let mut claim = ClaimingConsumer::begin(group, args.get(3), now);
     if options.last_id > claim.group.last_id {
         claim.group.last_id = options.last_id;
         claim.changes += 1;
@@ -48,14 +48,14 @@ pub(super) fn xclaim(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         };
 
         let deliveries = match pending {
-            Some(pending) if now_ms.saturating_sub(pending.delivered_ms) < min_idle_ms => continue,
+            Some(pending) if now.ms_since(pending.delivered_at) < min_idle_ms => continue,
             Some(pending) => pending.deliveries,
             None if options.forces => 1,
             None => continue,
         };
         let deliveries = options.deliveries.unwrap_or(deliveries.saturating_add(u64::from(!options.only_ids)));
 
-        claim.claim_entry(id, options.delivered_ms, deliveries);
+        claim.claim_entry(id, options.delivered_at, deliveries);
         match options.only_ids {
             true => ctx.reply.bulk(id.text().as_bytes()),
             false => reply_entry(&mut ctx.reply, &entry),
@@ -77,12 +77,12 @@ pub(super) fn xautoclaim(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
     let (count, only_ids) = parse_xautoclaim_options(args)?;
 
     let key = ctx.key(args, 1);
-    let now_ms = ctx.now_ms();
+    let now = ctx.now();
     let missing = || no_key_or_group_error(key.bytes, args.get(2), "");
     let stream = ctx.ks.stream_mut(&key)?.ok_or_else(missing)?;
     let (group, log) = stream.group_mut(args.get(2)).ok_or_else(missing)?;
 
-    let mut claim = ClaimingConsumer::begin(group, args.get(3), now_ms);
+    let mut claim = ClaimingConsumer::begin(group, args.get(3), now);
     let found = claim.claim_idle_entries(log, start, count, min_idle_ms, only_ids);
 
     ctx.reply.array(3);
@@ -127,20 +127,20 @@ struct ClaimingConsumer<'g> {
     consumer: ConsumerKey,
     /// Whether the consumer was created by this command.
     is_new: bool,
-    now_ms: u64,
+    now: UnixTime,
     changes: u64,
 }
 
 impl<'g> ClaimingConsumer<'g> {
-    fn begin(group: &'g mut Group, consumer: &[u8], now_ms: u64) -> Self {
-        let (consumer, is_new) = group.find_or_add_consumer(consumer, now_ms);
-        Self { group, consumer, is_new, now_ms, changes: 0 }
+    fn begin(group: &'g mut Group, consumer: &[u8], now: UnixTime) -> Self {
+        let (consumer, is_new) = group.find_or_add_consumer(consumer, now);
+        Self { group, consumer, is_new, now, changes: 0 }
     }
 
-    fn claim_entry(&mut self, id: Id, delivered_ms: u64, deliveries: u64) {
-        self.group.assign_pending(id, PendingEntry { consumer: self.consumer, delivered_ms, deliveries });
+    fn claim_entry(&mut self, id: Id, delivered_at: UnixTime, deliveries: u64) {
+        self.group.assign_pending(id, PendingEntry { consumer: self.consumer, delivered_at, deliveries });
         if let Some(consumer) = self.group.consumer_mut(self.consumer) {
-            consumer.active_ms = Some(self.now_ms);
+            consumer.active_at = Some(self.now);
         }
         self.changes += 1;
     }
@@ -168,7 +168,7 @@ impl<'g> ClaimingConsumer<'g> {
             found.next = next.map(|(id, _)| id);
             let Some((id, pending)) = next.filter(|_| attempts > 0 && left > 0) else { return found };
 
-            let idle_ms = self.now_ms.saturating_sub(pending.delivered_ms);
+            let idle_ms = self.now.ms_since(pending.delivered_at);
             let deliveries = pending.deliveries;
             attempts -= 1;
             from = id.next();
@@ -176,7 +176,7 @@ impl<'g> ClaimingConsumer<'g> {
                 self.remove_from_pending(id);
                 found.removed.push(id);
             } else if idle_ms >= min_idle_ms {
-                self.claim_entry(id, self.now_ms, deliveries.saturating_add(u64::from(!only_ids)));
+                self.claim_entry(id, self.now, deliveries.saturating_add(u64::from(!only_ids)));
                 found.claimed.push(id);
             } else {
                 continue;
@@ -222,7 +222,7 @@ fn parse_xautoclaim_options(args: &Args<'_>) -> Result<(usize, bool), CommandErr
 /// The options of XCLAIM.
 struct ClaimOptions {
     /// The last-delivery time to set, from `IDLE` or `TIME`.
-    delivered_ms: u64,
+    delivered_at: UnixTime,
     /// `RETRYCOUNT`: the new delivery count. With `None` the count is incremented, unless `JUSTID` is given.
     deliveries: Option<u64>,
     /// `FORCE`: also claim entries that are not pending.
@@ -234,15 +234,15 @@ struct ClaimOptions {
 }
 
 impl ClaimOptions {
-    fn parse(args: &Args<'_>, from: usize, now_ms: u64) -> Result<Self, CommandError> {
+    fn parse(args: &Args<'_>, from: usize, now: UnixTime) -> Result<Self, CommandError> {
         let mut options =
-            Self { delivered_ms: now_ms, deliveries: None, forces: false, only_ids: false, last_id: Id::MIN };
+            Self { delivered_at: now, deliveries: None, forces: false, only_ids: false, last_id: Id::MIN };
         let number = |at: usize, option: &str| {
             let error = |_| CommandError::err(format_args!("Invalid {option} option argument for XCLAIM"));
             args.integer(at).map_err(error)
         };
         // Replace a future or negative delivery time by now: the client's clock may differ from this node's.
-        let past = |ms: i64| u64::try_from(ms).ok().filter(|ms| *ms <= now_ms).unwrap_or(now_ms);
+        let past = |ms: i64| u64::try_from(ms).ok().map(UnixTime::from_ms).filter(|time| *time <= now).unwrap_or(now);
 
         let mut at = from;
         while at < args.len() {
@@ -253,10 +253,10 @@ impl ClaimOptions {
                 options.only_ids = true;
             } else if args.is(at, "idle") && has_value {
                 at += 1;
-                options.delivered_ms = past((now_ms as i64).saturating_sub(number(at, "IDLE")?));
+                options.delivered_at = past((now.as_ms() as i64).saturating_sub(number(at, "IDLE")?));
             } else if args.is(at, "time") && has_value {
                 at += 1;
-                options.delivered_ms = past(number(at, "TIME")?);
+                options.delivered_at = past(number(at, "TIME")?);
             } else if args.is(at, "retrycount") && has_value {
                 at += 1;
                 options.deliveries = u64::try_from(number(at, "RETRYCOUNT")?).ok();

@@ -38,7 +38,7 @@ pub(super) fn xadd(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     }
 
     let key = ctx.key(args, 1);
-    let now_ms = ctx.now_ms();
+    let now = ctx.now();
     if options.needs_stream && ctx.ks.stream_mut(&key)?.is_none() {
         ctx.reply.null();
         return Ok(());
@@ -47,7 +47,7 @@ pub(super) fn xadd(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     // It is safe to create the stream before checking the id: a new stream accepts every id, so no error can leave an
     // empty stream behind.
     let log = &mut ctx.ks.stream_or_insert(&key)?.log;
-    let id = options.id.resolve(log.last_id, now_ms)?;
+    let id = options.id.resolve(log.last_id, now)?;
     let pairs = (fields_at..args.len()).step_by(2).map(|at| (args.get(at), args.get(at + 1)));
     log.append(id, pairs, ctx.settings.encoding.stream_node_limit());
     let trimmed = options.trim.map_or(0, |trim| log.trim(trim));

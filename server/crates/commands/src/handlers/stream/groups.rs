@@ -1,5 +1,6 @@
 //! The commands about consumer groups: XACK, XGROUP, XPENDING.
 
+use rondache_protocol::time::UnixTime;
 use rondache_request::{
     args::Args,
     error::{CommandError, CommandResult},
@@ -51,7 +52,7 @@ pub(super) fn xgroup(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let options = GroupOptions::parse(args, spec.name)?;
     let key = ctx.key(args, 2);
     let name = args.get(3);
-    let now_ms = ctx.now_ms();
+    let now = ctx.now();
     let Some(stream) = ctx.ks.stream_mut(&key)? else {
         return if options.makes_stream { create(ctx, args, &key, &options) } else { Err(missing_key_error()) };
     };
@@ -68,7 +69,7 @@ pub(super) fn xgroup(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             ctx.reply.integer(1);
         }
         ("createconsumer", Some((group, _))) => {
-            let is_new = group.create_consumer(args.get(4), now_ms).is_some();
+            let is_new = group.create_consumer(args.get(4), now).is_some();
             if is_new {
                 note_metadata_change(ctx, &key, "xgroup-createconsumer");
             }
@@ -172,7 +173,7 @@ pub(super) fn xpending(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult 
     };
 
     let key = ctx.key(args, 1);
-    let now_ms = ctx.now_ms();
+    let now = ctx.now();
     let stream = ctx.ks.read_stream(&key)?;
     let group = stream.and_then(|stream| stream.group(args.get(2)));
     let group = group.ok_or_else(|| no_key_or_group_error(key.bytes, args.get(2), ""))?;
@@ -205,7 +206,7 @@ pub(super) fn xpending(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult 
 
     let open = reply.begin_aggregate();
     let mut count = 0;
-    query.for_each(group, now_ms, |id, consumer, idle_ms, deliveries| {
+    query.for_each(group, now, |id, consumer, idle_ms, deliveries| {
         reply.array(4);
         reply.bulk(id.text().as_bytes());
         reply.bulk(consumer);
@@ -243,7 +244,7 @@ impl<'a> PendingQuery<'a> {
 
     /// Calls `visit` with the id of each entry, its consumer, the time since its last delivery, and the number of
     /// deliveries.
-    fn for_each(&self, group: &Group, now_ms: u64, mut visit: impl FnMut(Id, &[u8], u64, u64)) {
+    fn for_each(&self, group: &Group, now: UnixTime, mut visit: impl FnMut(Id, &[u8], u64, u64)) {
         let owner = self.consumer.map(|name| group.find_consumer(name).and_then(|key| group.consumer(key)));
         let from = *self.ids.start();
         // If the query names a consumer, read only that consumer's pending list instead of the whole group's.
@@ -253,7 +254,7 @@ impl<'a> PendingQuery<'a> {
 
         let found = ids.take_while(|id| id <= self.ids.end()).filter_map(|id| {
             let pending = group.pending(id)?;
-            let idle_ms = now_ms.saturating_sub(pending.delivered_ms);
+            let idle_ms = now.ms_since(pending.delivered_at);
             (idle_ms >= self.min_idle_ms).then_some((id, pending, idle_ms))
         });
         for (id, pending, idle_ms) in found.take(self.count) {

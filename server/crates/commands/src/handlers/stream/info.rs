@@ -1,6 +1,6 @@
 //! XINFO: describes streams, their consumer groups and consumers.
 
-use rondache_protocol::resp::writer::ReplyWriter;
+use rondache_protocol::{resp::writer::ReplyWriter, time::UnixTime};
 use rondache_request::{
     args::Args,
     error::{CommandError, CommandResult},
@@ -34,7 +34,7 @@ pub(super) fn xinfo(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     }
 
     let key = ctx.key(args, 2);
-    let now_ms = ctx.now_ms();
+    let now = ctx.now();
     let stream = ctx.ks.read_stream(&key)?.ok_or(CommandError::NoSuchKey)?;
 
     let reply = &mut ctx.reply;
@@ -42,7 +42,7 @@ pub(super) fn xinfo(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         "consumers" => {
             let group = stream.group(args.get(3)).ok_or_else(|| no_such_group_error(key.bytes, args.get(3)))?;
             reply.array(group.consumers_len());
-            group.consumers().for_each(|consumer| describe_consumer(reply, consumer, now_ms));
+            group.consumers().for_each(|consumer| describe_consumer(reply, consumer, now));
         }
         "groups" => {
             reply.array(stream.groups().len());
@@ -86,12 +86,12 @@ fn write_id_field(reply: &mut ReplyWriter<'_>, name: &str, id: Id) {
     write_field_name(reply, name).bulk(id.text().as_bytes());
 }
 
-fn describe_consumer(reply: &mut ReplyWriter<'_>, consumer: &Consumer, now_ms: u64) {
-    let inactive_ms = consumer.active_ms.map_or(-1, |active_ms| now_ms as i64 - active_ms as i64);
+fn describe_consumer(reply: &mut ReplyWriter<'_>, consumer: &Consumer, now: UnixTime) {
+    let inactive_ms = consumer.active_at.map_or(-1, |active_at| now.as_ms() as i64 - active_at.as_ms() as i64);
     reply.map(4);
     write_field_name(reply, "name").bulk(consumer.name());
     write_field_name(reply, "pending").count(consumer.pending_len());
-    write_field_name(reply, "idle").integer(now_ms.saturating_sub(consumer.seen_ms) as i64);
+    write_field_name(reply, "idle").integer(now.ms_since(consumer.seen_at) as i64);
     write_field_name(reply, "inactive").integer(inactive_ms);
 }
 
@@ -151,7 +151,7 @@ fn describe_stream_fully(reply: &mut ReplyWriter<'_>, stream: &Stream, count: us
             reply.array(4);
             reply.bulk(id.text().as_bytes());
             reply.bulk(group.consumer(pending.consumer).map_or(&[][..], Consumer::name));
-            reply.integer(pending.delivered_ms as i64);
+            reply.integer(pending.delivered_at.as_ms() as i64);
             reply.integer(pending.deliveries as i64);
         }
 
@@ -165,14 +165,14 @@ fn describe_stream_fully(reply: &mut ReplyWriter<'_>, stream: &Stream, count: us
 fn describe_consumer_fully(reply: &mut ReplyWriter<'_>, group: &Group, consumer: &Consumer, count: usize) {
     reply.map(5);
     write_field_name(reply, "name").bulk(consumer.name());
-    write_field_name(reply, "seen-time").integer(consumer.seen_ms as i64);
-    write_field_name(reply, "active-time").integer(consumer.active_ms.map_or(-1, |active_ms| active_ms as i64));
+    write_field_name(reply, "seen-time").integer(consumer.seen_at.as_ms() as i64);
+    write_field_name(reply, "active-time").integer(consumer.active_at.map_or(-1, |active_at| active_at.as_ms() as i64));
     write_field_name(reply, "pel-count").count(consumer.pending_len());
     write_field_name(reply, "pending").array(consumer.pending_len().min(count));
     for (id, pending) in consumer.pending_from(Id::MIN).take(count).filter_map(|id| Some((id, group.pending(id)?))) {
         reply.array(3);
         reply.bulk(id.text().as_bytes());
-        reply.integer(pending.delivered_ms as i64);
+        reply.integer(pending.delivered_at.as_ms() as i64);
         reply.integer(pending.deliveries as i64);
     }
 }

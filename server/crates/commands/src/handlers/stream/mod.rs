@@ -14,6 +14,7 @@ mod tests;
 
 use std::ops::RangeInclusive;
 
+use rondache_protocol::time::UnixTime;
 use rondache_request::{args::Args, error::CommandError};
 use rondache_store::{key::Key, observer::EventClass, types::stream::Id};
 
@@ -85,12 +86,12 @@ impl RequestedId {
     }
 
     /// The id of an entry that is added after `last`.
-    fn resolve(self, last: Id, now_ms: u64) -> Result<Id, CommandError> {
+    fn resolve(self, last: Id, now: UnixTime) -> Result<Id, CommandError> {
         if last == Id::MAX {
             return Err(CommandError::err("The stream has exhausted the last possible ID, unable to add more items"));
         }
         let id = match self {
-            Self::Now => last.next_at(now_ms),
+            Self::Now => last.next_at(now),
             Self::At(ms) if ms == last.ms => last.seq.checked_add(1).map(|seq| Id { ms, seq }),
             Self::At(ms) => Some(Id { ms, seq: 0 }),
             Self::Exactly(id) => Some(id),

@@ -8,7 +8,10 @@
 
 use std::ops::Range;
 
-use rondache_protocol::resp::writer::{OpenAggregate, ReplyWriter};
+use rondache_protocol::{
+    resp::writer::{OpenAggregate, ReplyWriter},
+    time::UnixTime,
+};
 use rondache_request::{
     args::{Args, OwnedArgs},
     error::{CommandError, CommandResult},
@@ -31,7 +34,7 @@ use crate::handlers::{
 
 /// `XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key …] id [id …]`
 pub(super) fn xread(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let request = ReadRequest::parse(args, false, ctx.now_ms())?;
+    let request = ReadRequest::parse(args, false, ctx.now())?;
 
     let mut resolved = Vec::new();
     let open = ctx.reply.begin_aggregate();
@@ -80,7 +83,7 @@ pub(super) fn xread(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// `XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key [key …] id [id …]`
 pub(super) fn xreadgroup(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let request = ReadRequest::parse(args, true, ctx.now_ms())?;
+    let request = ReadRequest::parse(args, true, ctx.now())?;
     let mut wanted = Vec::with_capacity(request.keys.len());
     for index in request.keys.clone() {
         let key = ctx.key(args, index);
@@ -147,7 +150,7 @@ struct ReadRequest<'a> {
 }
 
 impl<'a> ReadRequest<'a> {
-    fn parse(args: &Args<'a>, is_group: bool, now_ms: u64) -> Result<Self, CommandError> {
+    fn parse(args: &Args<'a>, is_group: bool, now: UnixTime) -> Result<Self, CommandError> {
         let mut request = Self {
             is_group,
             group: b"",
@@ -163,7 +166,7 @@ impl<'a> ReadRequest<'a> {
         while at < args.len() && request.keys.is_empty() {
             let behind = args.len() - at - 1;
             if args.is(at, "block") && behind > 0 {
-                request.timeout_ms = Some(timeout::parse_integer_timeout_ms(args, at + 1, now_ms)?);
+                request.timeout_ms = Some(timeout::parse_integer_timeout_ms(args, at + 1, now)?);
                 at += 2;
             } else if args.is(at, "count") && behind > 0 {
                 // 0 means no limit.
@@ -232,7 +235,7 @@ impl<'a> ReadRequest<'a> {
     ) -> Result<bool, CommandError> {
         // A blocking read takes no new entries while other clients are already blocked on the stream: they come first.
         let is_behind_others = self.timeout_ms.is_some() && ctx.must_yield_to_earlier_waiters(key);
-        let now_ms = ctx.now_ms();
+        let now = ctx.now();
         let stream = ctx.ks.stream_mut(key)?;
         let Some((group, log)) = stream.and_then(|stream| stream.group_mut(self.group)) else { return Ok(false) };
 
@@ -240,16 +243,16 @@ impl<'a> ReadRequest<'a> {
             RequestedEntries::New => !is_behind_others && log.last_entry_id().is_some_and(|last| last > group.last_id),
             RequestedEntries::Pending(_) => true,
         };
-        let (consumer, is_new) = group.find_or_add_consumer(self.consumer, now_ms);
+        let (consumer, is_new) = group.find_or_add_consumer(self.consumer, now);
 
         let mut read = GroupReadResult::default();
         if is_served {
             reply_stream_header(&mut ctx.reply, key);
             let open = ctx.reply.begin_aggregate();
             read = match wanted {
-                RequestedEntries::New => self.deliver_new_entries(&mut ctx.reply, group, log, consumer, now_ms),
+                RequestedEntries::New => self.deliver_new_entries(&mut ctx.reply, group, log, consumer, now),
                 RequestedEntries::Pending(after) => {
-                    self.redeliver_pending_entries(&mut ctx.reply, group, log, consumer, after, now_ms)
+                    self.redeliver_pending_entries(&mut ctx.reply, group, log, consumer, after, now)
                 }
             };
             ctx.reply.end_array(open, read.entries);
@@ -280,7 +283,7 @@ impl<'a> ReadRequest<'a> {
         group: &mut Group,
         log: &Log,
         consumer: ConsumerKey,
-        now_ms: u64,
+        now: UnixTime,
     ) -> GroupReadResult {
         let from = group.last_id.next().unwrap_or(Id::MAX);
         let mut entries = 0;
@@ -288,13 +291,13 @@ impl<'a> ReadRequest<'a> {
             group.advance(log, entry.id);
             reply_entry(reply, &entry);
             if !self.no_ack {
-                group.assign_pending(entry.id, PendingEntry { consumer, delivered_ms: now_ms, deliveries: 1 });
+                group.assign_pending(entry.id, PendingEntry { consumer, delivered_at: now, deliveries: 1 });
             }
             entries += 1;
         }
 
         if let Some(consumer) = group.consumer_mut(consumer).filter(|_| !self.no_ack) {
-            consumer.active_ms = Some(now_ms);
+            consumer.active_at = Some(now);
         }
         GroupReadResult { entries, has_changed: true }
     }
@@ -307,7 +310,7 @@ impl<'a> ReadRequest<'a> {
         log: &Log,
         consumer: ConsumerKey,
         after: Id,
-        now_ms: u64,
+        now: UnixTime,
     ) -> GroupReadResult {
         let pending = after.next().zip(group.consumer(consumer)).map(|(from, consumer)| consumer.pending_from(from));
         let ids: Vec<Id> = pending.into_iter().flatten().take(self.count).collect();
@@ -317,7 +320,7 @@ impl<'a> ReadRequest<'a> {
             match log.get(*id) {
                 Some(entry) => {
                     reply_entry(reply, &entry);
-                    group.record_redelivery(*id, now_ms);
+                    group.record_redelivery(*id, now);
                     has_changed = true;
                 }
                 None => reply_deleted_entry(reply, *id),

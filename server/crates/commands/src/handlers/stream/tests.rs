@@ -3,7 +3,7 @@
 use rondache_config::settings::{DebugCommandAccess, Settings};
 
 use super::HANDLERS;
-use crate::executor::harness::{Harness, NOW_MS, effects_of_last};
+use crate::executor::harness::{Harness, NOW, effects_of_last};
 
 fn node_with_stream_and_group() -> Harness {
     let mut node = Harness::without_ttl_jitter();
@@ -17,9 +17,9 @@ fn node_with_stream_and_group() -> Harness {
 #[test]
 fn new_ids_follow_the_clock_and_the_last_id() {
     let mut node = Harness::without_ttl_jitter();
-    let now = |seq| format!("{NOW_MS}-{seq}");
+    let now = |seq| format!("{NOW}-{seq}");
     assert_eq!([node.run_flattened("XADD s * f v"), node.run_flattened("XADD s * f v")], [now(0), now(1)]);
-    assert_eq!(node.run_flattened(&format!("XADD s {NOW_MS}-* f v")), now(2));
+    assert_eq!(node.run_flattened(&format!("XADD s {NOW}-* f v")), now(2));
     assert_eq!(node.run_flattened("XADD z 0-* f v"), "0-1");
     assert_eq!(node.run_flattened("XADD z 5 f v"), "5-0");
     assert_eq!(node.run_flattened("XADD z 9-* f v"), "9-0");
@@ -121,7 +121,7 @@ fn entries_of_a_group_stay_pending_until_they_are_acknowledged() {
     assert_eq!(node.run("XREADGROUP GROUP g c STREAMS s 0"), "*1|*2|$1|s|*2|*2|$3|1-1|*-1|*2|$3|2-0|*2|$1|a|$1|2|");
     assert_eq!(node.run_flattened("XACK s g 1-1 3-0 9-9"), ":2");
 
-    node.now_ms += 10;
+    node.now += 10;
     assert_eq!(node.run_flattened("XPENDING s g - + 10"), "2-0 c :10 :2");
     assert_eq!(node.run_flattened("XPENDING s g IDLE 11 - + 10"), "");
     assert_eq!(node.run_flattened("XPENDING s g - + 10 d"), "");
@@ -133,7 +133,7 @@ fn claimed_entries_change_their_consumer() {
     let mut node = node_with_stream_and_group();
     node.run_flattened("XREADGROUP GROUP g c STREAMS s >");
     node.run_flattened("XDEL s 2-0");
-    node.now_ms += 100;
+    node.now += 100;
 
     assert_eq!(node.run_flattened("XCLAIM s g d 200 1-1"), "");
     assert_eq!(node.run_flattened("XCLAIM s g d 100 1-1 2-0 9-9"), "1-1 a 1");
@@ -180,7 +180,7 @@ fn reader_waits_only_if_it_asks_for_that_and_finds_nothing() {
 
 #[test]
 fn effects_have_fixed_ids_and_exact_lengths() {
-    assert_eq!(effects_of_last(&["XADD s * f v"]), [format!("XADD s {NOW_MS}-0 f v")]);
+    assert_eq!(effects_of_last(&["XADD s * f v"]), [format!("XADD s {NOW}-0 f v")]);
     assert_eq!(effects_of_last(&["XADD s 1 f v", "XADD s MINID 2 3 f v"]), ["XADD s MAXLEN = 1 3-0 f v"]);
     assert_eq!(effects_of_last(&["XADD s 1 f v", "XADD s MAXLEN ~ 5 2-* f v"]), ["XADD s 2-0 f v"]);
     assert_eq!(effects_of_last(&["XADD s 1 f v", "XADD s 2 f v", "XTRIM s MINID 2"]), ["XTRIM s MAXLEN = 1"]);
@@ -243,8 +243,8 @@ fn replica_has_the_same_streams_after_any_commands() {
             node.run_flattened(&format!("{name} {}", words.join(" ")));
 
             node.replicate_to(&mut copy);
-            node.now_ms += rng.u64(..3);
-            copy.now_ms = node.now_ms;
+            node.now += rng.u64(..3);
+            copy.now = node.now;
         }
 
         let digest = node.run_flattened("DEBUG DIGEST-VALUE s g");

@@ -1,12 +1,13 @@
 //! The effects of string commands.
 
 use rondache_config::settings::Settings;
+use rondache_protocol::time::UnixTime;
 
-use crate::executor::harness::{Harness, NOW_MS, effects_of_last};
+use crate::executor::harness::{Harness, NOW, effects_of_last};
 
 #[test]
 fn relative_ttl_is_recorded_as_a_deadline() {
-    let deadline = NOW_MS + 100_000;
+    let deadline = NOW + 100_000;
     let set = [format!("SET k v PXAT {deadline}")];
     for line in ["SET k v EX 100", "SET k v PX 100000", "SETEX k 100 v", "PSETEX k 100000 v", "SET k v GET XX EX 100"] {
         assert_eq!(effects_of_last(&["SET k old", line]), set, "{line}");
@@ -28,7 +29,7 @@ fn recorded_deadline_includes_the_jitter() {
     let reply = harness.run("PEXPIRETIME k");
     let deadline = reply.trim_start_matches(':').trim_end_matches("|");
     assert_eq!(harness.take_effects(), [format!("SET k v PXAT {deadline}")]);
-    assert!(deadline.parse::<u64>().unwrap() < NOW_MS + 100_000);
+    assert!(UnixTime::from_ms(deadline.parse().unwrap()) < NOW + 100_000);
 }
 
 #[test]
@@ -73,7 +74,7 @@ fn write_to_an_expired_key_records_its_deletion_first() {
     let mut harness = Harness::new(Settings::default());
     harness.run("SET k 5 PX 100");
     harness.take_effects();
-    harness.now_ms += 100;
+    harness.now += 100;
     assert_eq!(harness.run("INCR k"), ":1|");
     assert_eq!(harness.take_effects(), ["DEL k", "INCR k"]);
 }

@@ -104,8 +104,8 @@ pub(super) fn increx(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         ctx.notify_changed(&key, EventClass::STRING, if is_float { "incrbyfloat" } else { "incrby" });
         ctx.ks.record_effect(&key, &[b"SET", key.bytes, &text, b"KEEPTTL"]);
         if let Some(expiry) = expiry {
-            let deadline_ms = ctx.deadline_ms(expiry);
-            ctx.expire_at(&key, deadline_ms);
+            let deadline = ctx.deadline(expiry);
+            ctx.expire_at(&key, deadline);
         }
     }
 

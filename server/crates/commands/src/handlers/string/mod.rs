@@ -138,11 +138,11 @@ fn getex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let change = TtlChange::parse(args, args.len())?;
     let expiry = match change {
-        TtlChange::Expire(form, ttl) => Some(Expiry::parse_positive(ctx.spec.name, form, ttl, ctx.now_ms())?),
+        TtlChange::Expire(form, ttl) => Some(Expiry::parse_positive(ctx.spec.name, form, ttl, ctx.now())?),
         TtlChange::None | TtlChange::Persist => None,
     };
 
-    if expiry.is_some_and(|expiry| ctx.deadline_ms(expiry) <= ctx.now_ms()) {
+    if expiry.is_some_and(|expiry| ctx.deadline(expiry) <= ctx.now()) {
         reply_old_value(ctx, &key)?;
         ctx.delete_as_expired(&key);
         return Ok(());
@@ -153,13 +153,13 @@ fn getex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         ctx.ks.record_write_to_absent(&key);
     }
 
-    let Some(old_deadline_ms) = ctx.ks.deadline_ms(&key).filter(|_| has_value) else { return Ok(()) };
+    let Some(old_deadline) = ctx.ks.deadline(&key).filter(|_| has_value) else { return Ok(()) };
     if let Some(expiry) = expiry {
-        let deadline_ms = ctx.deadline_ms(expiry);
-        ctx.expire_at(&key, deadline_ms);
+        let deadline = ctx.deadline(expiry);
+        ctx.expire_at(&key, deadline);
     } else if matches!(change, TtlChange::Persist)
-        && old_deadline_ms.is_some()
-        && ctx.ks.allowed_deadline_ms(&key, None).is_none()
+        && old_deadline.is_some()
+        && ctx.ks.allowed_deadline(&key, None).is_none()
     {
         ctx.ks.set_deadline(&key, None);
         ctx.notify_changed(&key, EventClass::GENERIC, "persist");

@@ -1,5 +1,6 @@
 //! GET and SET of keys that a rule of the [shield](rondache_store::shield) protects.
 
+use rondache_protocol::time::UnixTime;
 use rondache_request::{args::Args, error::CommandError, timeout::TimeoutReply};
 use rondache_store::{
     entry::{EntryRef, Marks},
@@ -24,7 +25,7 @@ const STORING_COMMANDS: &[&str] = &["set", "setex", "psetex", "setnx", "mset", "
 pub(super) fn get(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, nil_causes_load: bool) -> Result<bool, CommandError> {
     match shield_verdict(ctx, key)? {
         None | Some(ReadVerdict::Value) => match reply_value_and_get_deadline(ctx, key)? {
-            Some(Some(deadline_ms)) if deadline_ms <= ctx.now_ms() => {
+            Some(Some(deadline)) if deadline <= ctx.now() => {
                 let runs_alone = !ctx.waiting.is_in_transaction_or_script();
                 ctx.ks.note_stale_read(key, runs_alone);
 
@@ -58,13 +59,13 @@ pub(super) fn get(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, nil_causes_load: bool) -
 pub(crate) fn reply_value_and_get_deadline(
     ctx: &mut Ctx<'_, '_>,
     key: &Key<'_>,
-) -> Result<Option<Option<u64>>, WrongType> {
+) -> Result<Option<Option<UnixTime>>, WrongType> {
     let found = ctx.ks.peek(key);
     match found {
         Some(entry) => ctx.strings.bulk(&mut ctx.reply, entry.value().as_string().ok_or(WrongType)?),
         None => ctx.reply.null(),
     }
-    Ok(found.map(EntryRef::deadline_ms))
+    Ok(found.map(EntryRef::deadline))
 }
 
 /// Asks the shield how to reply to a read. `None` means the normal reply.
@@ -146,15 +147,15 @@ pub(crate) fn store_with_shield_ttl(
     ctx.ks.set_marks(key, marks);
     ctx.notify_changed(key, EventClass::STRING, "set");
 
-    let mut deadline = itoa::Buffer::new();
+    let mut digits = itoa::Buffer::new();
     let mut bits = itoa::Buffer::new();
     let mut effect: Vec<&[u8]> = vec![b"SET", key.bytes, args.get(index)];
     match ttl {
         Ttl::Clear => {}
         Ttl::Keep => effect.push(b"KEEPTTL"),
-        Ttl::At(deadline_ms) => {
+        Ttl::At(deadline) => {
             ctx.ks.publish_event(key, EventClass::GENERIC, "expire");
-            effect.extend([b"PXAT", deadline.format(deadline_ms).as_bytes()]);
+            effect.extend([b"PXAT", digits.format(deadline.as_ms()).as_bytes()]);
         }
     }
     if marks != Marks::empty() {

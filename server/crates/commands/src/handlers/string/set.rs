@@ -1,5 +1,6 @@
 //! SET with its older variants, and the conditional deletions DELEX and DELIFEQ.
 
+use rondache_protocol::time::UnixTime;
 use rondache_request::{
     args::Args,
     error::{CommandError, CommandResult},
@@ -70,14 +71,14 @@ pub(super) fn store_with_options(
     let adds = matches!(options.condition, SetCondition::Absent | SetCondition::Equals(_));
     match expiry {
         Some(expiry) => {
-            let deadline_ms = match options.condition {
-                SetCondition::None if !options.get => ctx.deadline_ms_for_set_command(key, args.len_of(index), expiry),
+            let deadline = match options.condition {
+                SetCondition::None if !options.get => ctx.deadline_for_set_command(key, args.len_of(index), expiry),
                 // After a cache miss, SET NX probably stores a loaded value, so its TTL gets jitter. Otherwise it may
                 // be a lock, whose TTL must be exact.
-                SetCondition::Absent if ctx.ks.may_be_loading(key) => ctx.jittered_deadline_ms(key, expiry),
-                _ => ctx.deadline_ms(expiry),
+                SetCondition::Absent if ctx.ks.may_be_loading(key) => ctx.jittered_deadline(key, expiry),
+                _ => ctx.deadline(expiry),
             };
-            store_with_deadline(ctx, key, args, index, deadline_ms, adds);
+            store_with_deadline(ctx, key, args, index, deadline, adds);
         }
         None if options.ttl == TtlOption::Keep => store(ctx, key, args, index, Ttl::Keep, adds),
         None => store(ctx, key, args, index, Ttl::Clear, adds),
@@ -134,9 +135,9 @@ pub(super) fn psetex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 fn set_with_ttl(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: ExpireForm) -> CommandResult {
     let key = ctx.key(args, 1);
-    let expiry = Expiry::parse_positive(ctx.spec.name, form, args.get(2), ctx.now_ms())?;
-    let deadline_ms = ctx.deadline_ms_for_set_command(&key, args.len_of(3), expiry);
-    store_with_deadline(ctx, &key, args, 3, deadline_ms, false);
+    let expiry = Expiry::parse_positive(ctx.spec.name, form, args.get(2), ctx.now())?;
+    let deadline = ctx.deadline_for_set_command(&key, args.len_of(3), expiry);
+    store_with_deadline(ctx, &key, args, 3, deadline, false);
     ctx.reply.ok();
     Ok(())
 }
@@ -212,12 +213,12 @@ pub(super) fn store(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, args: &Args<'_>, index
         return;
     }
     let value = args.get(index);
-    let mut deadline = itoa::Buffer::new();
+    let mut digits = itoa::Buffer::new();
     match ttl {
         Ttl::Clear => ctx.ks.record_effect(key, &[b"SET", key.bytes, value]),
         Ttl::Keep => ctx.ks.record_effect(key, &[b"SET", key.bytes, value, b"KEEPTTL"]),
-        Ttl::At(deadline_ms) => {
-            let deadline = deadline.format(deadline_ms).as_bytes();
+        Ttl::At(deadline) => {
+            let deadline = digits.format(deadline.as_ms()).as_bytes();
             ctx.ks.record_effect(key, &[b"SET", key.bytes, value, b"PXAT", deadline]);
         }
     }
@@ -229,13 +230,13 @@ fn store_with_deadline(
     key: &Key<'_>,
     args: &Args<'_>,
     index: usize,
-    deadline_ms: u64,
+    deadline: UnixTime,
     adds: bool,
 ) {
-    if deadline_ms <= ctx.now_ms() {
+    if deadline <= ctx.now() {
         ctx.delete_as_expired(key);
     } else {
-        store(ctx, key, args, index, Ttl::At(deadline_ms), adds);
+        store(ctx, key, args, index, Ttl::At(deadline), adds);
     }
 }
 
@@ -305,7 +306,7 @@ impl<'a> SetOptions<'a> {
     #[inline]
     pub(super) fn expiry(&self, ctx: &Ctx<'_, '_>) -> Result<Option<Expiry>, CommandError> {
         match self.ttl {
-            TtlOption::Expire(form, ttl) => Expiry::parse_positive(ctx.spec.name, form, ttl, ctx.now_ms()).map(Some),
+            TtlOption::Expire(form, ttl) => Expiry::parse_positive(ctx.spec.name, form, ttl, ctx.now()).map(Some),
             TtlOption::Clear | TtlOption::Keep => Ok(None),
         }
     }

@@ -90,7 +90,7 @@ pub(super) fn links(ctx: &mut Ctx<'_, '_>) -> CommandResult {
         reply.bulk(b"node");
         reply.bulk(link.node.as_bytes());
         reply.bulk(b"create-time");
-        reply.integer(i64::try_from(link.since_ms).unwrap_or(i64::MAX));
+        reply.integer(i64::try_from(link.since.as_ms()).unwrap_or(i64::MAX));
         reply.bulk(b"events");
         reply.bulk(if waiting_bytes > 0 { b"rw" } else { b"r" });
         reply.bulk(b"send-buffer-allocated");
@@ -131,6 +131,7 @@ pub(super) fn status(ctx: &mut Ctx<'_, '_>) -> CommandResult {
 
 #[cfg(test)]
 mod tests {
+    use rondache_protocol::time::UnixTime;
     use rondache_status::three_nodes;
 
     use super::*;
@@ -190,7 +191,7 @@ mod tests {
         status.links.push(rondache_status::LinkStatus {
             node: "x".to_owned(),
             is_outgoing: true,
-            since_ms: 5,
+            since: UnixTime::from_ms(5),
             waiting_bytes: 7,
         });
         harness.node().cluster.status.publish(status);

@@ -4,7 +4,7 @@ use std::{fmt::Write as _, net::SocketAddr, sync::Arc};
 
 use rondache_cluster::member::{ClientAddrs, NamedAddr, WEIGHT_ONE};
 use rondache_config::ports::ClientPorts;
-use rondache_protocol::resp::writer::ReplyWriter;
+use rondache_protocol::{resp::writer::ReplyWriter, time::UnixTime};
 use rondache_request::{
     args::Args,
     error::{CommandError, CommandResult},
@@ -264,13 +264,13 @@ fn cluster_nodes_line(status: &ClusterStatus, member: &MemberStatus, role: &Node
         MemberState::Suspect => ",fail?",
         MemberState::Joining | MemberState::Active | MemberState::Leaving => "",
     };
-    let heard_ms = if role.is_myself || member.state.is_gone() { 0 } else { clock::unix_ms() };
+    let heard_at = if role.is_myself || member.state.is_gone() { UnixTime::ZERO } else { clock::unix_time() };
     let link = if member.state.is_gone() { "disconnected" } else { "connected" };
     // The name also replaces the IP address, because some clients ignore the field after the comma.
     let hostname = role.addr.hostname.as_ref().map(|name| format!(",{name}")).unwrap_or_default();
 
     format!(
-        "{} {}:{}@{}{hostname} {myself}{kind}{health} {} 0 {heard_ms} {} {link}",
+        "{} {}:{}@{}{hostname} {myself}{kind}{health} {} 0 {heard_at} {} {link}",
         role.id,
         role.addr.host(),
         role.addr.port(),

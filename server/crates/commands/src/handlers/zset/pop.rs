@@ -185,7 +185,7 @@ pub(super) fn zmpop(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// `BZMPOP timeout numkeys key [key …] MIN|MAX [COUNT count]`
 pub(super) fn bzmpop(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let (keys, pop) = parse_zmpop_args(args, 2)?;
-    let timeout_ms = timeout::parse_seconds_timeout_ms(args, 1, ctx.now_ms())?;
+    let timeout_ms = timeout::parse_seconds_timeout_ms(args, 1, ctx.now())?;
     pop_or_block(ctx, pop, args.from(3).take(keys), timeout_ms)
 }
 
@@ -214,7 +214,7 @@ pub(super) fn bzpopmax(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult 
 
 fn pop_one_or_block(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, end: PopEnd) -> CommandResult {
     let timeout_at = args.len() - 1;
-    let timeout_ms = timeout::parse_seconds_timeout_ms(args, timeout_at, ctx.now_ms())?;
+    let timeout_ms = timeout::parse_seconds_timeout_ms(args, timeout_at, ctx.now())?;
     let pop = PopRequest { end, count: 1, form: ReplyLayout::KeyAndFlat };
     pop_or_block(ctx, pop, args.from(1).take(timeout_at - 1), timeout_ms)
 }

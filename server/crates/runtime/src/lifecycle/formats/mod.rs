@@ -48,6 +48,7 @@ use rondache_protocol::{
     },
     command::{self, Flags},
     slot::SLOTS,
+    time::UnixTime,
 };
 use rondache_store::{
     entry::Value,
@@ -162,13 +163,13 @@ fn add_digests(lines: &mut ExamplesByFormat, node: &mut Harness) {
     });
 
     let mut settings = Settings::default();
-    let mut catalog = Catalog::new(NodeId(1), &Settings::default(), 0);
+    let mut catalog = Catalog::new(NodeId(1), &Settings::default(), UnixTime::ZERO);
     for (name, value) in GOLDEN_SETTINGS {
         parameters::lookup(name).unwrap().set(&mut settings, value).unwrap();
     }
     for (item, hash) in explicitly_configured_items(&settings) {
         lines.insert(format!("digest of {item:?}"), hash.to_string());
-        catalog.set(item, Some(hash.to_string()), 2);
+        catalog.set(item, Some(hash.to_string()), UnixTime::from_ms(2));
     }
     lines.insert("digest of a catalog".to_owned(), catalog.digest().to_string());
 }
@@ -184,9 +185,17 @@ fn add_replication_examples(lines: &mut ExamplesByFormat) {
     let write = WriteWithReply { id: WriteId { origin: 3, number: 4 }, reply: Some(b":5\r\n") };
     assert_eq!(stream::split_frame(b"\x01\0\0\0\0\0\0\0r"), Ok((1, &b"r"[..])));
 
-    let head = EffectHead { slot: 6, at, db: 7, now_ms: 8, write: Some(write) };
+    let head = EffectHead { slot: 6, at, db: 7, now: UnixTime::from_ms(8), write: Some(write) };
     add_hex_example(lines, "record effect", |out| stream::put_effect_words(out, &head, &[b"DEL", b"k"]));
-    let key = KeyRecord { slot: 1, epoch: 2, db: 3, deadline_ms: Some(4), access: 5, key: b"k", payload: b"v" };
+    let key = KeyRecord {
+        slot: 1,
+        epoch: 2,
+        db: 3,
+        deadline: Some(UnixTime::from_ms(4)),
+        access: 5,
+        key: b"k",
+        payload: b"v",
+    };
     add_hex_example(lines, "record entry", |out| stream::put_key_record(out, &key));
     add_hex_example(lines, "record wrote", |out| stream::put_write_reply(out, 6, 7, &write));
 
@@ -201,7 +210,7 @@ fn add_replication_examples(lines: &mut ExamplesByFormat) {
     add_hex_example(lines, "record lead", |out| stream::put_epoch_start(out, 3, 4, at));
     add_hex_example(lines, "record drop", |out| stream::put_drop_replica(out, 3, 4));
     add_hex_example(lines, "record digest", |out| stream::put_digest(out, 3, at, 4));
-    add_hex_example(lines, "record heartbeat", |out| stream::put_heartbeat(out, 1));
+    add_hex_example(lines, "record heartbeat", |out| stream::put_heartbeat(out, UnixTime::from_ms(1)));
     add_hex_example(lines, "record part", |out| stream::put_part(out, b"p", true));
     add_hex_example(lines, "record caught up", |out| stream::put_caught_up(out, 1));
 
@@ -296,9 +305,9 @@ fn add_snapshots(lines: &mut ExamplesByFormat) {
         records.push_key(
             1,
             b"k",
-            Some(3),
+            Some(UnixTime::from_ms(3)),
             Value::String(StringRef::Whole(b"v")),
-            (format.unwrap_or(Format::Valkey), 0),
+            (format.unwrap_or(Format::Valkey), UnixTime::ZERO),
         );
 
         let mut writer = Writer::begin(Vec::new(), format).unwrap();

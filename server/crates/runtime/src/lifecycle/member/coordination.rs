@@ -30,7 +30,10 @@ use rondache_peers::{
     thread::net::{JoinedAs, JoinedCluster},
     version,
 };
-use rondache_protocol::bus::identity::{Identity, NodeId};
+use rondache_protocol::{
+    bus::identity::{Identity, NodeId},
+    time::{BootTime, ComponentTime},
+};
 use rondache_store::DATABASES;
 use rondache_system::clock;
 
@@ -111,8 +114,8 @@ pub struct Coordination {
     started: Instant,
     pub(super) view: Arc<View>,
     pub(super) ticks: u64,
-    /// When the last freeze of this process ended, by the boot clock. Keeps the coordinator from handling it twice.
-    gap_end_ms: u64,
+    /// When the last freeze of this process ended. Keeps the coordinator from handling it twice.
+    gap_end: BootTime,
     /// Whether `enter_cluster` has applied the cluster's parameters. The cluster thread may have joined earlier.
     pub(crate) has_entered: bool,
     /// The weight, zone and memory that this node has last announced.
@@ -161,7 +164,7 @@ impl Coordination {
             started: clock::instant(),
             view: Arc::default(),
             ticks: 0,
-            gap_end_ms: 0,
+            gap_end: BootTime::ZERO,
             has_entered: false,
         };
 
@@ -249,16 +252,16 @@ impl Coordination {
             return;
         }
 
-        let now_ms = clock::since(self.started).as_millis() as u64;
+        let now = ComponentTime::from_duration(clock::since(self.started));
         let mut out = Vec::new();
-        let io = &mut Io { now_ms, storage: &mut self.storage, out: &mut out };
+        let io = &mut Io { now, storage: &mut self.storage, out: &mut out };
 
         let guard = &self.node.cluster.guard;
-        let boot_ms = clock::boot_ms();
-        let gap_end_ms = guard.gap_end_ms(boot_ms);
-        let is_long = guard.take_long_gap(boot_ms);
-        if gap_end_ms > self.gap_end_ms || is_long {
-            self.gap_end_ms = gap_end_ms.max(self.gap_end_ms);
+        let boot_time = clock::boot_time();
+        let gap_end = guard.gap_end(boot_time);
+        let is_long = guard.take_long_gap(boot_time);
+        if gap_end > self.gap_end || is_long {
+            self.gap_end = gap_end.max(self.gap_end);
             self.node.memory.grant_rebalance_bonus();
             self.coordinator.begin_freeze_recovery(io, is_long);
         }
@@ -292,7 +295,7 @@ impl Coordination {
 
         self.node.stay_awake();
         if has_silent_member(&view) {
-            self.node.cluster.guard.record_disruption(clock::boot_ms());
+            self.node.cluster.guard.record_disruption(clock::boot_time());
         }
         update_peers_from_view(&view, &self.replication);
         self.node.cluster.catalog.on_view_change(&view);
@@ -438,7 +441,7 @@ impl Coordination {
         let policy = partition_policy_of(&settings);
         let write_acks = settings.cluster.write_acks;
         self.with_coordinator(|coordinator, io| {
-            coordinator.set_replicas_per_slot(io.now_ms, replicas);
+            coordinator.set_replicas_per_slot(io.now, replicas);
             coordinator.set_write_policy(policy, write_acks);
         });
         self.announce_placement_inputs();
@@ -469,7 +472,7 @@ impl Coordination {
         let handoffs_max = (HANDOFFS_PER_TICK_WHEN_IDLE / (1 + commands_per_s / COMMANDS_PER_S_HALVING_HANDOFFS))
             .max(HANDOFFS_PER_TICK_WHEN_BUSY);
         // A node that has joined during CLIENT PAUSE does not know of it, and would accept writes.
-        let is_paused = self.node.pause.delays_writes(clock::unix_ms());
+        let is_paused = self.node.pause.delays_writes(clock::unix_time());
         self.coordinator.set_handoffs_max(if is_paused { 0 } else { handoffs_max });
 
         let awaited = self.node.cluster.awaited.slots();
@@ -487,7 +490,7 @@ impl Coordination {
         }
 
         if self.ticks.is_multiple_of(TICKS_PER_HEARTBEAT) {
-            self.replication.send_heartbeats(clock::unix_ms());
+            self.replication.send_heartbeats(clock::unix_time());
             self.notice_last_member();
             #[cfg(feature = "testing")]
             if self.node.settings.load().cluster.versions.1 > rondache_protocol::bus::hello::VERSIONS.1 {
@@ -526,10 +529,10 @@ impl Coordination {
         }
 
         if !self.coordinator.is_thawing() && self.storage.has_no_deferred_orders() {
-            if !self.node.cluster.guard.may_run_requests(clock::boot_ms()) && !self.stop.has_stopped_serving() {
+            if !self.node.cluster.guard.may_run_requests(clock::boot_time()) && !self.stop.has_stopped_serving() {
                 tracing::warn!("the node was frozen; it has checked its slots and continues");
             }
-            self.node.cluster.guard.reopen_after_gap(self.gap_end_ms);
+            self.node.cluster.guard.reopen_after_gap(self.gap_end);
         }
 
         self.withdraw_if_slow();
@@ -665,6 +668,6 @@ fn update_peers_from_view(view: &View, replication: &Replication) {
         node.cluster.problems.obstacles.on_other_members();
         routing.set_clustered(true);
         let harmless_ms = node.settings.load().cluster.suspicion_ms.min(HARMLESS_FREEZE_MS_MAX);
-        node.cluster.guard.arm(harmless_ms / 2, clock::boot_ms());
+        node.cluster.guard.arm(harmless_ms / 2, clock::boot_time());
     }
 }

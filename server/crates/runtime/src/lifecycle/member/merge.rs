@@ -93,8 +93,8 @@ fn delete_outdated_keys(node: &Node, outdated: &OutdatedKeys) -> Vec<u16> {
                 keys += control.merge_other_cluster_changes(
                     outdated.hash_seed,
                     changes,
-                    clock::unix_ms(),
-                    clock::boot_ms(),
+                    clock::unix_time(),
+                    clock::boot_time(),
                 );
                 slots.push(*slot);
             }
@@ -129,7 +129,7 @@ pub(super) fn switch_to_winning_cluster(
     let credentials = Credentials::new(node.cluster.identity, &settings.cluster.name, &settings.cluster.secret, admits);
 
     let changes_of = |slot| {
-        (slot, node.store.with_slot_control(slot, |control| control.changes_for_other_cluster(clock::boot_ms())))
+        (slot, node.store.with_slot_control(slot, |control| control.changes_for_other_cluster(clock::boot_time())))
     };
     let mut left: Vec<_> = (0..SLOTS).map(changes_of).filter(|(_, changes)| !changes.is_empty()).collect();
     node.memory.build_metered_runtime()?.block_on(send_changes_to_winner(
@@ -148,7 +148,7 @@ pub(super) fn switch_to_winning_cluster(
     }
 
     let path = saved::file_name(settings.bus_addrs().first().map_or(0, |addr| addr.port()));
-    let members = winner.members.iter().map(|info| SavedMember { info: info.clone(), seen_ms: clock::unix_ms() });
+    let members = winner.members.iter().map(|info| SavedMember { info: info.clone(), seen_at: clock::unix_time() });
     let saved = SavedCluster {
         name: settings.cluster.name.clone(),
         facts: winner.facts,

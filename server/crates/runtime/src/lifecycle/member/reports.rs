@@ -20,7 +20,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 const FULL_REPORT_RATE_MEMBERS_MAX: usize = 8;
 
 fn own_report(node: &Node, replication: &Replication) -> MemberReport {
-    let now_ms = clock::unix_ms();
+    let now = clock::unix_time();
     MemberReport {
         keys: node.count_keys().by_database,
         reads: node.hits_and_misses(),
@@ -28,10 +28,10 @@ fn own_report(node: &Node, replication: &Replication) -> MemberReport {
         memory_bytes_max: node.settings.load().maxmemory_bytes,
         saved_bytes: node.store.savings().saved_bytes(),
         kept_bytes: node.memory.kept_bytes(),
-        lag_ms: replication.lag(now_ms).ms,
+        lag_ms: replication.lag(now).ms,
         copied_bytes: replication.stats.get(ReplicationCount::CopiedBytes),
         has_dropped_changes: node.store.changes().has_dropped_changes(),
-        now_ms,
+        now,
         pulse: node.survey.pulse(),
     }
 }
@@ -74,7 +74,7 @@ impl Reports {
     /// Stores another member's report, unless that member counts as dead.
     pub(super) fn store_peer_report(&mut self, node: &Node, from: Identity, report: MemberReport, view: &View) {
         if view.is_alive(&from) {
-            let skew_ms = report.now_ms.cast_signed().saturating_sub(clock::unix_ms().cast_signed());
+            let skew_ms = report.now.as_ms().cast_signed().saturating_sub(clock::unix_time().as_ms().cast_signed());
             self.latest.insert(from, (report, skew_ms));
             self.publish_keys_of_others(node, view);
         }

@@ -52,7 +52,7 @@ pub(super) async fn run(node: Arc<Node>, net: ClusterNet, mut messages: mpsc::Re
             node.stay_awake();
         }
         if !busy_until.is_empty() || node.scripts.busy.is_busy() {
-            node.cluster.guard.record_disruption(clock::boot_ms());
+            node.cluster.guard.record_disruption(clock::boot_time());
         }
         node.cluster.routing.set_peers_with_busy_script(busy_until.keys());
     }

@@ -14,7 +14,7 @@ use rondache_cluster::{
 };
 use rondache_node::Node;
 use rondache_peers::{catalog::Catalog, problems, sentinel};
-use rondache_protocol::{bus::identity::Identity, slot::SLOTS};
+use rondache_protocol::{bus::identity::Identity, slot::SLOTS, time::UnixTime};
 use rondache_status::{ClusterStatus, FailoverCounts, LinkStatus, MemberState, MemberStatus, Rebalancing, SlotRange};
 use rondache_system::clock;
 
@@ -37,8 +37,8 @@ pub(super) struct StatusPublisher {
     /// The master that was last reported to clients of the sentinel port.
     master: Option<NamedAddr>,
     rebalancing: Option<RebalanceStart>,
-    /// When each member was first seen (Unix time in ms).
-    first_seen_ms: HashMap<Identity, u64>,
+    /// When each member was first seen.
+    first_seen_at: HashMap<Identity, UnixTime>,
     /// The number of slots without an owner at the last status update. `stable_orphan_count` is the last such number that
     /// two updates in a row have seen. A warning is logged only when `stable_orphan_count` grows.
     orphans_seen: usize,
@@ -164,7 +164,7 @@ impl StatusPublisher {
         (replication, reports): (&Replication, &Reports),
         cluster_id: String,
     ) -> ClusterStatus {
-        let now_ms = clock::unix_ms();
+        let now = clock::unix_time();
         let settings = node.settings.load();
         let alone = node.cluster.standalone_status(&settings);
         if view.members.is_empty() {
@@ -176,14 +176,14 @@ impl StatusPublisher {
         let rebalancing = self.update_rebalancing_progress(node, progress.copying, progress.owned + progress.copied);
 
         let places = member_indexes(view);
-        self.first_seen_ms.retain(|identity, _| places.contains_key(identity));
+        self.first_seen_at.retain(|identity, _| places.contains_key(identity));
         let live: Vec<_> = view.live().map(|member| &member.info).collect();
         let weights: HashMap<_, _> =
             live.iter().map(|info| info.identity).zip(memory::effective_weights(&live)).collect();
 
         let mut members: Vec<MemberStatus> = Vec::new();
         for ((member, standing), share) in view.standings().zip(&self.slots.shares) {
-            self.first_seen_ms.entry(member.info.identity).or_insert(now_ms);
+            self.first_seen_at.entry(member.info.identity).or_insert(now);
             let mut shown = MemberStatus {
                 id: member.info.identity.id.to_string(),
                 generation: member.info.identity.generation,
@@ -235,7 +235,7 @@ impl StatusPublisher {
                 cold: takeovers.cold,
             },
             headroom_bytes: reports.headroom_bytes(view),
-            links: self.links(replication, node.cluster.identity, view, now_ms),
+            links: self.links(replication, node.cluster.identity, view, now),
             ..alone
         }
     }
@@ -274,16 +274,16 @@ impl StatusPublisher {
         }
     }
 
-    fn links(&self, replication: &Replication, me: Identity, view: &View, now_ms: u64) -> Vec<LinkStatus> {
+    fn links(&self, replication: &Replication, me: Identity, view: &View, now: UnixTime) -> Vec<LinkStatus> {
         let mut waiting: HashMap<Identity, u64> = HashMap::new();
         for stream in replication.streams() {
-            *waiting.entry(stream.to).or_default() += stream.lag(now_ms).bytes as u64;
+            *waiting.entry(stream.to).or_default() += stream.lag(now).bytes as u64;
         }
         let others = view.live().map(|member| member.info.identity).filter(|identity| *identity != me);
         let link = |identity: Identity| LinkStatus {
             node: identity.id.to_string(),
             is_outgoing: true,
-            since_ms: self.first_seen_ms.get(&identity).copied().unwrap_or(now_ms),
+            since: self.first_seen_at.get(&identity).copied().unwrap_or(now),
             waiting_bytes: waiting.get(&identity).copied().unwrap_or(0),
         };
         others.map(link).collect()

@@ -96,7 +96,7 @@ impl Coordination {
         let (is_done, next) = match step {
             Step::Settling => (!self.coordinator.is_handing_off(), Some(Step::Ready)),
             Step::Ready => (others().all(|node| self.stop.ready_members.contains_key(&node)), Some(Step::Draining)),
-            Step::Draining => (self.replication.lag(clock::unix_ms()).bytes == 0, Some(Step::Parked)),
+            Step::Draining => (self.replication.lag(clock::unix_time()).bytes == 0, Some(Step::Parked)),
             Step::Parked => (have_parked && clock::since(began) >= LINGER_AFTER_PARKING, None),
         };
 

@@ -23,7 +23,10 @@ use rondache_cluster::{
 };
 use rondache_config::settings::Settings;
 use rondache_peers::saved::{self, ClusterFile, SavedCluster, SavedMember};
-use rondache_protocol::bus::identity::{ClusterId, Identity};
+use rondache_protocol::{
+    bus::identity::{ClusterId, Identity},
+    time::UnixTime,
+};
 use rondache_system::{clock, disk};
 use serde::{Deserialize, Serialize};
 
@@ -47,8 +50,8 @@ pub(crate) struct LastRun {
     pub(crate) run: NodeRun,
     /// Whether the node had no quorum when it wrote the file.
     pub(crate) is_cut_off: bool,
-    /// When the run ended gracefully (Unix time in ms), and the members that stayed.
-    pub(crate) ended: Option<(u64, Vec<NodeRun>)>,
+    /// When the run ended gracefully, and the members that stayed.
+    pub(crate) ended: Option<(UnixTime, Vec<NodeRun>)>,
 }
 
 impl LastRun {
@@ -220,7 +223,7 @@ impl LastRunFiles {
         {
             last_run_files.offer.served = Some(run);
             last_run_files.offer.was_cut_off = is_cut_off;
-            let (at_ms, stayed) = ended.unwrap_or_default();
+            let (time, stayed) = ended.unwrap_or_default();
 
             // In a stop of the whole cluster, all members were marked as leaving. Clear that mark: they are expected
             // back, and count for the quorum. A stop before this node has served leaves its `.run` file as it was, so
@@ -233,7 +236,7 @@ impl LastRunFiles {
             if stayed.contains(&run) {
                 last_run_files.stopped_with.clone_from(&stayed);
             }
-            last_run_files.offer.stayed = if is_young_enough_to_restore(settings, at_ms) { stayed } else { Vec::new() };
+            last_run_files.offer.stayed = if is_young_enough_to_restore(settings, time) { stayed } else { Vec::new() };
         }
 
         let modified = |path: &PathBuf| disk::metadata(path).ok().map(|file| file.modified_us);
@@ -247,7 +250,9 @@ impl LastRunFiles {
             if let (Some(header), Some(before), false) = (snapshot, before, was_cut_off) {
                 let known = before.members.iter().map(|member| &member.info);
                 let took_part = |dir_id| header.members.iter().any(|run| Some(run.dir_id) == dir_id);
-                let missed = known.filter(|info| info.identity.generation < header.saved_ms && !took_part(info.dir_id));
+                let missed = known.filter(|info| {
+                    UnixTime::from_ms(info.identity.generation) < header.saved_at && !took_part(info.dir_id)
+                });
                 last_run_files.missed_stop = missed.map(|info| info.identity).collect();
             }
 
@@ -309,7 +314,7 @@ impl LastRunFiles {
         };
 
         let mut file = proof::SnapshotFile {
-            is_too_old: header.as_ref().is_some_and(|header| !is_young_enough_to_restore(settings, header.saved_ms)),
+            is_too_old: header.as_ref().is_some_and(|header| !is_young_enough_to_restore(settings, header.saved_at)),
             header,
             has_successor,
             is_node_alone: self.is_alone,
@@ -376,7 +381,7 @@ impl LastRunFiles {
         let Some(FoundSnapshot { file, .. }) = &mut self.snapshot else { return };
         let Some(header) = &mut file.header else { return };
 
-        file.is_too_old |= !is_young_enough_to_restore(settings, header.saved_ms);
+        file.is_too_old |= !is_young_enough_to_restore(settings, header.saved_at);
         let is_loaded_in_part = file.is_too_old && file.has_save_points && !file.is_node_alone;
         header.is_of_stop &= !is_loaded_in_part;
     }
@@ -387,8 +392,8 @@ impl LastRunFiles {
     }
 }
 
-fn is_young_enough_to_restore(settings: &Settings, saved_ms: u64) -> bool {
-    clock::unix_ms().abs_diff(saved_ms) < settings.snapshots.restore_age_ms_max
+fn is_young_enough_to_restore(settings: &Settings, saved_at: UnixTime) -> bool {
+    clock::unix_time().abs_diff(saved_at) < settings.snapshots.restore_age_ms_max
 }
 
 /// Deletes the snapshot of the last stop, so that no later start uses it.
@@ -426,7 +431,7 @@ mod tests {
         settings.cluster.has_own_process = true;
         settings.cluster.configured.push("dir");
 
-        for (generation, ended) in [(10, Some((1_000, Vec::new()))), (11, None)] {
+        for (generation, ended) in [(10, Some((UnixTime::from_ms(1_000), Vec::new()))), (11, None)] {
             let run = NodeRun { dir_id: 1, generation };
             LastRun { cluster: ClusterId(1), run, is_cut_off: false, ended }.write(&settings).unwrap();
             disk.set_full(true);
@@ -446,12 +451,14 @@ mod tests {
 
         let cluster = ClusterId(1);
         let run = |dir_id| NodeRun { dir_id, generation: 10 };
-        LastRun { cluster, run: run(1), is_cut_off: false, ended: Some((0, vec![run(2)])) }.write(&settings).unwrap();
+        LastRun { cluster, run: run(1), is_cut_off: false, ended: Some((UnixTime::ZERO, vec![run(2)])) }
+            .write(&settings)
+            .unwrap();
 
         for (dir_id, generation, is_expected) in [(2, 10, true), (2, 11, true), (2, 9, false), (3, 10, false)] {
             let info = MemberInfo { dir_id: Some(dir_id), is_leaving: true, ..info(2, generation) };
             let facts = ClusterFacts { id: cluster, hash_seed: 0, whole_databases: WholeDatabases::ALL_BUT_DB_0 };
-            let members = vec![SavedMember { info, seen_ms: 0 }];
+            let members = vec![SavedMember { info, seen_at: UnixTime::ZERO }];
             let before = SavedCluster { name: String::new(), facts, dir_id: Some(1), members, obstacles: Vec::new() };
             let mut file = ClusterFile { path: PathBuf::new(), before: Some(before) };
 

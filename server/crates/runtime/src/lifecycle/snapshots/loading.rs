@@ -11,7 +11,7 @@ use rondache_commands::handlers::scripting::run::load_libraries;
 use rondache_config::{settings::Settings, sizes::human_size};
 use rondache_node::Node;
 use rondache_peers::catalog::Kind;
-use rondache_protocol::slot::SLOTS;
+use rondache_protocol::{slot::SLOTS, time::UnixTime};
 use rondache_status::problems::DataLossKind;
 use rondache_store::{
     DATABASES, SHARDS,
@@ -119,7 +119,7 @@ pub(crate) fn load(node: &Node, found: &FoundSnapshot, slots: &SlotBits) -> Resu
     node.snapshots.begin_file(len);
 
     let command_context =
-        CommandContext { role: ExpiryRole::Replica, ..CommandContext::background_at(clock::unix_ms()) };
+        CommandContext { role: ExpiryRole::Replica, ..CommandContext::background_at(clock::unix_time()) };
     let options = Options { access_policy: settings.access_policy(), ..Options::default() };
     let ks = Keyspace::with_options(&node.store, &NoObserver, command_context, options);
     let room = if node.memory.is_limited() { len.min(settings.maxmemory_bytes / 8) } else { len };
@@ -226,7 +226,7 @@ impl Loader<'_> {
             Record::Key { db, key, .. } if db >= DATABASES => {
                 return Err(LoadError::Database { key: quote_key(key), db });
             }
-            Record::Key { db, key, deadline_ms, value } => return self.load_key(db, key, deadline_ms, value),
+            Record::Key { db, key, deadline, value } => return self.load_key(db, key, deadline, value),
             Record::Aux { name, value } if name == MARKS_FIELD.as_bytes() => self.marks = decode_marks(value),
             Record::Size { db, keys } if db < DATABASES && self.found.load_scope() != LoadScope::InPart => {
                 self.reserve(db, keys)
@@ -260,11 +260,11 @@ impl Loader<'_> {
         &mut self,
         db: usize,
         name: &[u8],
-        deadline_ms: Option<u64>,
+        deadline: Option<UnixTime>,
         value: RestoredValue<'_>,
     ) -> Result<(), LoadError> {
         let mut marks = std::mem::replace(&mut self.marks, Marks::empty());
-        let now_ms = self.ks.now_ms();
+        let now = self.ks.now();
         self.ks.select_db(db);
         let key = self.ks.key(name);
 
@@ -276,7 +276,7 @@ impl Loader<'_> {
             return Ok(());
         }
 
-        if deadline_ms.is_some_and(|deadline_ms| deadline_ms <= now_ms) {
+        if deadline.is_some_and(|deadline| deadline <= now) {
             self.counts.expired += 1;
             return Ok(());
         }
@@ -289,13 +289,13 @@ impl Loader<'_> {
             return Ok(());
         }
 
-        let mut ttl = deadline_ms.map_or(Ttl::Clear, Ttl::At);
+        let mut ttl = deadline.map_or(Ttl::Clear, Ttl::At);
         // Mark values that the shield protects as possibly stale, so that their first reader reloads them from the
         // origin. Applications could not invalidate them while the cache was down.
         let may_be_due = matches!(value, RestoredValue::String(_)) && !marks.contains(Marks::NEVER_DUE);
         if may_be_due && self.settings.shield.protecting_rule(db, name).is_some() {
             marks = Marks::IN_DOUBT;
-            ttl = Ttl::At(deadline_ms.unwrap_or(now_ms + SHIELDED_DEFAULT_TTL_MS));
+            ttl = Ttl::At(deadline.unwrap_or(now + SHIELDED_DEFAULT_TTL_MS));
         }
 
         self.ks.hold_shard(key.shard());

@@ -77,7 +77,7 @@ fn is_save_due(node: &Node) -> bool {
     let changes = node.key_change_count();
     let state = node.snapshots.state();
 
-    let since_s = clock::unix_ms().saturating_sub(state.saved_ms.unwrap_or(node.started_ms)) / 1000;
+    let since_s = clock::unix_time().ms_since(state.saved_at.unwrap_or(node.started_at)) / 1000;
     let is_reached =
         |&(seconds, count): &(u64, u64)| since_s >= seconds && changes.abs_diff(state.saved_changes) >= count;
     let rest = if state.failure.is_some() {
@@ -112,7 +112,7 @@ fn save_dump(node: &Node, is_last: bool) -> Result<(), String> {
         let owned = SlotBits::from_predicate(|slot| node.cluster.routing.is_mine(slot));
         SnapshotHeader {
             cluster,
-            saved_ms: clock::unix_ms(),
+            saved_at: clock::unix_time(),
             is_of_stop: false,
             members,
             absent: Vec::new(),
@@ -134,7 +134,7 @@ fn save_dump(node: &Node, is_last: bool) -> Result<(), String> {
     state.took = Some(began.elapsed());
     state.failure = saved.clone().err();
     if saved.is_ok() {
-        state.saved_ms = Some(clock::unix_ms());
+        state.saved_at = Some(clock::unix_time());
         state.saved_changes = changes;
     }
     saved
@@ -172,8 +172,8 @@ pub fn save_at_shutdown(node: &Node) -> Result<(), String> {
         // because it does not count changes of function libraries.
         let is_recent = state.saves_at_end == Some(true)
             && state
-                .saved_ms
-                .is_some_and(|at_ms| clock::unix_ms() < at_ms + SAVE_POINT_CHECK_INTERVAL.as_millis() as u64);
+                .saved_at
+                .is_some_and(|time| clock::unix_time() < time + SAVE_POINT_CHECK_INTERVAL.as_millis() as u64);
         (state.saves_at_end, state.parting.take(), is_recent && state.saved_changes == node.key_change_count())
     };
 
@@ -216,7 +216,7 @@ pub fn save_at_shutdown(node: &Node) -> Result<(), String> {
         );
     }
 
-    let last = me.map(|run| LastRun { cluster, run, is_cut_off, ended: Some((clock::unix_ms(), stayed)) });
+    let last = me.map(|run| LastRun { cluster, run, is_cut_off, ended: Some((clock::unix_time(), stayed)) });
     if let Some(Err(failure)) = last.map(|last| last.write(&settings)) {
         tracing::warn!("{failure}");
     }
@@ -242,7 +242,7 @@ fn shutdown_snapshot_header(node: &Node, cluster: ClusterId, stopped: &Stopped) 
 
     let members = stopped.members.clone();
     let absent = stopped.absent.clone();
-    SnapshotHeader { cluster, saved_ms: clock::unix_ms(), is_of_stop: true, members, absent, held, owned }
+    SnapshotHeader { cluster, saved_at: clock::unix_time(), is_of_stop: true, members, absent, held, owned }
 }
 
 /// The temporary file of a save. Its name contains the port, because nodes may share a `dir`.
@@ -276,7 +276,7 @@ fn write(node: &Node, file: &dyn WritableFile, header: Option<&SnapshotHeader>, 
     let mut records = RecordBuffer::default();
     let mut ahead = RecordBuffer::default();
     records.push_aux("redis-ver", REDIS_VERSION.as_bytes());
-    records.push_aux("ctime", (clock::unix_ms() / 1000).to_string().as_bytes());
+    records.push_aux("ctime", clock::unix_time().as_secs().to_string().as_bytes());
     if let Some(header) = header {
         records.push_aux(HEADER_AUX_FIELD, &serde_json::to_vec(header)?);
     }

@@ -31,7 +31,7 @@ impl Connection {
     /// Call it before requests run, so that a late BLPOP takes no element for a client that is gone.
     #[inline]
     pub(super) fn check_for_hang_up_if_late(&mut self) {
-        if self.session.input_since_ms < self.node.cluster.guard.away_until_ms() {
+        if self.session.input_since < self.node.cluster.guard.away_until() {
             self.session.has_hung_up = self.transport.is_at_end();
         }
     }
@@ -42,9 +42,9 @@ impl Connection {
     pub(super) fn end_backlog_if_drained(&mut self) {
         standin::sync_session(&self.node, &mut self.session);
 
-        let away_until_ms = self.node.cluster.guard.away_until_ms();
-        if self.session.input_since_ms < away_until_ms && self.has_backlog_ended() {
-            self.session.input_since_ms = away_until_ms;
+        let away_until = self.node.cluster.guard.away_until();
+        if self.session.input_since < away_until && self.has_backlog_ended() {
+            self.session.input_since = away_until;
             self.backlog = None;
         }
     }

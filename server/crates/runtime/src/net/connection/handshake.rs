@@ -21,7 +21,7 @@ impl Connection {
     /// its certificate. Returns `false` if the connection is closed, or must be.
     pub(super) async fn complete_tls_handshake(&mut self) -> bool {
         let Transport::Tls(stream) = &*self.transport else { return true };
-        let away_until_ms = self.node.cluster.guard.away_until_ms();
+        let away_until = self.node.cluster.guard.away_until();
         let turns = HANDSHAKE_PERMIT.with(Arc::clone);
         let outcome = tokio::select! {
             biased;
@@ -53,7 +53,7 @@ impl Connection {
                 self.node.log_in_by_certificate(&mut self.session, &names);
             }
             // The client has sent no request before the handshake, however long it has waited for that.
-            self.session.input_since_ms = away_until_ms;
+            self.session.input_since = away_until;
             return true;
         };
 

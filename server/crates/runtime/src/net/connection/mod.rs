@@ -106,10 +106,10 @@ pub(crate) struct Connection {
 
 impl Connection {
     pub(crate) fn new(accepted: Accepted, node: &Arc<Node>) -> io::Result<Self> {
-        let Accepted { purpose, uses_tls, waiting_since_ms, .. } = accepted;
+        let Accepted { purpose, uses_tls, waiting_since, .. } = accepted;
         let (peer, local) = accepted.addrs()?;
         let transport = Arc::new(accepted.into_transport(node)?);
-        let client = node.clients.register(peer, local, transport.fd(), clock::unix_ms());
+        let client = node.clients.register(peer, local, transport.fd(), clock::unix_time());
         standin::register_connection(&client, &transport);
 
         let settings = node.settings.load();
@@ -121,7 +121,7 @@ impl Connection {
         client.publish_uses_tls(uses_tls || !settings.has_plain_port);
 
         let mut session = Session::for_new_connection(client, purpose, &settings.users);
-        session.input_since_ms = waiting_since_ms;
+        session.input_since = waiting_since;
         session.client.publish_is_redirecting(session.caller.is_redirected());
 
         Ok(Self {
@@ -425,7 +425,7 @@ impl Connection {
         let end = if !self.node.cluster.routing.is_clustered() {
             let input = Input { parser: &mut self.parser, buf, from };
             worker.runner.run(&self.node, &mut self.session, input, out, BatchMode::Alone)
-        } else if self.node.cluster.guard.may_run_requests(clock::boot_ms()) {
+        } else if self.node.cluster.guard.may_run_requests(clock::boot_time()) {
             self.check_for_hang_up_if_late();
             take_published_bytes();
             let (end, remote) = EntryNode::new(&self.node, &mut self.session, worker).execute_and_collect_remote(
@@ -604,6 +604,7 @@ impl Drop for Connection {
 mod tests {
     use rondache_config::settings::Settings;
     use rondache_node::session::caller::PortKind;
+    use rondache_protocol::time::BootTime;
 
     use super::*;
 
@@ -614,8 +615,13 @@ mod tests {
         let client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         client.set_nonblocking(true).unwrap();
         let peer = client.local_addr().ok();
-        let accepted =
-            Accepted { socket: client.into(), peer, purpose: PortKind::Main, uses_tls: false, waiting_since_ms: 0 };
+        let accepted = Accepted {
+            socket: client.into(),
+            peer,
+            purpose: PortKind::Main,
+            uses_tls: false,
+            waiting_since: BootTime::ZERO,
+        };
 
         let connection = Connection::new(accepted, &node).unwrap();
         assert_eq!(node.clients.len(), 1);

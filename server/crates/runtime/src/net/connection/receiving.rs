@@ -99,7 +99,7 @@ impl Connection {
         self.count_received(worker, len);
         self.finish_long_arg_if_complete();
         if self.incoming.is_some() {
-            self.session.client.note_activity(rondache_system::clock::unix_ms());
+            self.session.client.note_activity(rondache_system::clock::unix_time());
             return Poll::Ready(BatchEnd::Drained);
         }
 

@@ -37,7 +37,7 @@ impl Connection {
             match self.unsent.send(&self.transport) {
                 Ok(len) => {
                     self.session.client.mailbox.set_unsent_bytes(self.unsent.len());
-                    self.session.client.note_activity(clock::unix_ms());
+                    self.session.client.note_activity(clock::unix_time());
                     with_worker(|worker| self.count_sent(worker, len));
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
@@ -94,7 +94,7 @@ impl Connection {
 
             match read {
                 Poll::Ready(Ok(len @ 1..)) => {
-                    self.session.client.note_activity(clock::unix_ms());
+                    self.session.client.note_activity(clock::unix_time());
                     with_worker(|worker| self.count_received(worker, len));
                 }
                 Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::WouldBlock => {}

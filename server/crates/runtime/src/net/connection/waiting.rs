@@ -142,7 +142,7 @@ impl Connection {
                 // If the client sends more, its reads stop waiting for other clients to load their keys.
                 () = poll_fn(|cx| self.transport.poll_input_or_eof(cx)), if !reads.is_over => {
                     reads.is_over = true;
-                    self.session.modes.seems_multiplexed |= reads.since_ms.is_some();
+                    self.session.modes.seems_multiplexed |= reads.since.is_some();
                 }
             },
         }
@@ -159,7 +159,7 @@ impl Connection {
             let may_read = self.may_read_while_blocked();
             let has_input = tokio::select! {
                 biased;
-                () = node.pause.wait(clock::unix_ms()) => false,
+                () = node.pause.wait(clock::unix_time()) => false,
                 () = Self::wait_for_input_or_message(&self.transport, &self.session, may_read) => true,
             };
             if !has_input {

@@ -20,15 +20,15 @@ fn world_with_expiring_keys() -> World {
 }
 
 /// The keys that exist on a node at this time.
-fn existing_keys_at(world: &mut World, node: usize, now_ms: u64) -> Vec<&'static str> {
-    let mut has = |key: &&str| world.0[node].run_at(now_ms, &format!("EXISTS {{t}}{key}")) == ":1|";
+fn existing_keys_at(world: &mut World, node: usize, now: UnixTime) -> Vec<&'static str> {
+    let mut has = |key: &&str| world.0[node].run_at(now, &format!("EXISTS {{t}}{key}")) == ":1|";
     ["minute", "hours", "ever"].into_iter().filter(|key| has(key)).collect()
 }
 
 #[test]
 fn a_clock_that_jumps_an_hour_ahead_ends_what_had_less_than_that_to_live_and_nothing_else() {
     let mut world = world_with_expiring_keys();
-    assert_eq!(existing_keys_at(&mut world, 0, NOW_MS + HOUR_MS), ["hours", "ever"]);
+    assert_eq!(existing_keys_at(&mut world, 0, NOW + HOUR_MS), ["hours", "ever"]);
     world.deliver_all_frames();
     world.assert_same(slot(), 0, 1, "after the jump");
 }
@@ -36,16 +36,16 @@ fn a_clock_that_jumps_an_hour_ahead_ends_what_had_less_than_that_to_live_and_not
 #[test]
 fn a_clock_that_jumps_an_hour_back_lengthens_no_deadline() {
     let mut world = world_with_expiring_keys();
-    let deadline = |world: &mut World, now_ms| world.0[0].run_at(now_ms, "PEXPIRETIME {t}minute");
-    let before = deadline(&mut world, NOW_MS);
-    assert_eq!(before, format!(":{}|", NOW_MS + 60_000));
-    assert_eq!(deadline(&mut world, NOW_MS - HOUR_MS), before);
+    let deadline = |world: &mut World, now| world.0[0].run_at(now, "PEXPIRETIME {t}minute");
+    let before = deadline(&mut world, NOW);
+    assert_eq!(before, format!(":{}|", NOW + 60_000));
+    assert_eq!(deadline(&mut world, NOW - HOUR_MS), before);
     // Effects written after the jump carry an earlier time. The replica still applies them in their order.
-    assert_eq!(world.0[0].run_at(NOW_MS - HOUR_MS, "SET {t}later v EX 60"), "+OK|");
+    assert_eq!(world.0[0].run_at(NOW - HOUR_MS, "SET {t}later v EX 60"), "+OK|");
     world.deliver_all_frames();
     world.assert_same(slot(), 0, 1, "after the jump");
     assert_eq!(world.0[0].drain_events(), []);
-    assert_eq!(existing_keys_at(&mut world, 0, NOW_MS + 60_000), ["hours", "ever"]);
+    assert_eq!(existing_keys_at(&mut world, 0, NOW + 60_000), ["hours", "ever"]);
 }
 
 #[test]
@@ -55,7 +55,7 @@ fn a_slot_that_goes_to_a_node_whose_clock_is_ahead_keeps_its_deadlines() {
     world.hand_off(slot(), 0, 1, &[]);
     assert_eq!(world.0[1].content(slot()), before, "deadlines travel as points in time");
     assert_eq!(
-        existing_keys_at(&mut world, 1, NOW_MS + HOUR_MS),
+        existing_keys_at(&mut world, 1, NOW + HOUR_MS),
         ["hours", "ever"],
         "by the new owner's clock from now on"
     );
@@ -65,7 +65,7 @@ fn a_slot_that_goes_to_a_node_whose_clock_is_ahead_keeps_its_deadlines() {
 fn hash_whose_last_field_has_expired_is_gone_at_its_replica() {
     let mut world = world_with_expiring_keys();
     world.0[0].run("HSETEX {t}hash EX 1 FIELDS 1 field v");
-    world.0[0].run_at(NOW_MS + 1000, "HDEL {t}hash field");
+    world.0[0].run_at(NOW + 1000, "HDEL {t}hash field");
     world.deliver_all_frames();
     assert_eq!(world.0[1].run("EXISTS {t}hash"), ":0|");
 }

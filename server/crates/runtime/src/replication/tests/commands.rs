@@ -48,7 +48,7 @@ const PATTERNS_FOR_ANY_TYPE: &str = "pexpire K T, pexpire K T, pexpire K T gt, p
 const SKIPPED_COMMANDS: [&str; 8] =
     ["fill", "invalidate", "release", "restore", "move", "swapdb", "flushall", "flushdb"];
 
-fn expand_pattern(pattern: &str, rng: &mut fastrand::Rng, now_ms: u64) -> String {
+fn expand_pattern(pattern: &str, rng: &mut fastrand::Rng, now: UnixTime) -> String {
     let word = |letter| match letter {
         'K' => format!("{{t}}key{}", rng.u8(..2)),
         'M' => format!("member{}", rng.u8(..3)),
@@ -56,7 +56,7 @@ fn expand_pattern(pattern: &str, rng: &mut fastrand::Rng, now_ms: u64) -> String
         'N' => rng.u8(..5).to_string(),
         // `T` is a relative TTL, and `A` an absolute deadline.
         'T' => rng.u8(1..6).to_string(),
-        'A' => (now_ms + rng.u64(..6)).to_string(),
+        'A' => (now + rng.u64(..6)).to_string(),
         other => other.to_string(),
     };
     pattern.chars().map(word).collect()
@@ -78,7 +78,7 @@ fn every_write_has_a_pattern() {
 fn replica_equals_its_owner_after_every_command() {
     let mut world = World::new(2, 1);
     let slot = slot_of(b"{t}");
-    let mut now_ms = NOW_MS;
+    let mut now = NOW;
     world.assign_slot_to_first_node(slot);
     world.replicate(slot, 0, 1);
 
@@ -88,16 +88,16 @@ fn replica_equals_its_owner_after_every_command() {
         if seed == 1500 {
             world.lower_encoding_limits();
         }
-        world.0[0].run_at(now_ms, "DEL {t}key0 {t}key1");
+        world.0[0].run_at(now, "DEL {t}key0 {t}key1");
 
         for _ in 0..40 {
-            now_ms += rng.u64(..3);
+            now += rng.u64(..3);
             let patterns: Vec<_> = if rng.u8(..5) == 0 { PATTERNS_FOR_ANY_TYPE } else { family }.split(", ").collect();
-            let line = expand_pattern(patterns[rng.usize(..patterns.len())], &mut rng, now_ms);
+            let line = expand_pattern(patterns[rng.usize(..patterns.len())], &mut rng, now);
 
             // Wrap the command in a transaction, so that a blocking command returns at once.
             for line in ["MULTI", &line, "EXEC"] {
-                world.0[0].run_at(now_ms, line);
+                world.0[0].run_at(now, line);
             }
             history = format!("{history}; {line}");
 

@@ -78,7 +78,7 @@ fn replicas_leave_expiry_to_their_owner_and_take_it_over_with_the_slot() {
     world.replicate(slot(), 0, 1);
 
     let sweep = |node: &TestNode| {
-        let command_context = CommandContext::background_at(NOW_MS + 2000);
+        let command_context = CommandContext::background_at(NOW + 2000);
         let mut keyspace = Keyspace::new(&node.node.store, &NoObserver, command_context);
         let mut sweeper = rondache_store::expire::Sweeper::default();
         let mut expired = 0;

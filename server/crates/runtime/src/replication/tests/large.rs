@@ -73,7 +73,7 @@ fn time_steps_of_large_slot() -> StepTimings {
     });
 
     world.0[0].storage.execute_order(slot, Order::Fill(replica));
-    while steps.time("copy", || world.0[0].mover.step(0, NOW_MS)) != Step::Idle {
+    while steps.time("copy", || world.0[0].mover.step(0, NOW)) != Step::Idle {
         world.deliver_frames_and_acks(0, 1);
     }
     world.deliver_all_frames();
@@ -81,11 +81,11 @@ fn time_steps_of_large_slot() -> StepTimings {
     world.0[0].storage.execute_order(slot, Order::List(replica));
 
     for _ in 0..100 {
-        steps.time("digest", || world.0[0].replication.send_slot_digests(slot..=slot, NOW_MS));
+        steps.time("digest", || world.0[0].replication.send_slot_digests(slot..=slot, NOW));
         world.deliver_frames_and_acks(0, 1);
     }
 
-    let command_context = CommandContext::background_at(NOW_MS);
+    let command_context = CommandContext::background_at(NOW);
     let mut ks = Keyspace::new(&node.store, &NoObserver, command_context);
     for _ in 0..100_000 {
         assert!(steps.time("eviction", || ks.evict_s3fifo(Candidates::ALL, &mut rng)));
@@ -138,16 +138,16 @@ fn large_collections_are_copied_in_pieces_while_they_change() {
         world.0[0].storage.execute_order(slot, Order::Fill(replica));
 
         for _ in 0..1000 {
-            if world.0[0].mover.step(0, NOW_MS) == Step::Idle {
+            if world.0[0].mover.step(0, NOW) == Step::Idle {
                 break;
             }
 
-            assert!(world.0[0].replication.get_or_open_stream(replica, slot).lag(0).bytes < 64 * 1024);
+            assert!(world.0[0].replication.get_or_open_stream(replica, slot).lag(UnixTime::ZERO).bytes < 64 * 1024);
             (0..rng.u64(..=seed)).for_each(|_| write_to_a_collection(&mut world, &mut rng));
             world.deliver_all_frames();
 
             // During the copy the replica must have the whole list or none of it, because a failover could expose it.
-            let mut ks = Keyspace::new(&world.0[1].node.store, &NoObserver, CommandContext::background_at(NOW_MS));
+            let mut ks = Keyspace::new(&world.0[1].node.store, &NoObserver, CommandContext::background_at(NOW));
             let key = ks.key(b"{t}list");
             ks.hold_shard(key.shard());
             assert!(ks.read_collection::<List>(&key).unwrap().is_none_or(|list| list.len() > 5900));
@@ -166,7 +166,7 @@ fn large_collections_are_saved_in_pieces_as_they_were() {
     let node = world.0[0].node.clone();
 
     let save = |between: &mut dyn FnMut()| {
-        let mut ks = Keyspace::new(&node.store, &NoObserver, CommandContext::background_at(NOW_MS));
+        let mut ks = Keyspace::new(&node.store, &NoObserver, CommandContext::background_at(NOW));
         let mut snapshot = ks.begin_snapshot(Format::Redis, usize::MAX, |_| true);
         let mut writer = Writer::begin(Vec::new(), Some(Format::Redis)).unwrap();
         let mut records = RecordBuffer::default();
@@ -182,8 +182,8 @@ fn large_collections_are_saved_in_pieces_as_they_were() {
 
         let mut saved = Vec::new();
         file::read(&mut &writer.finish().unwrap()[..], &Default::default(), |record| {
-            let Record::Key { key, deadline_ms, value, .. } = record else { panic!("{record:?}") };
-            saved.push((key.to_vec(), deadline_ms, value.digest(NOW_MS)));
+            let Record::Key { key, deadline, value, .. } = record else { panic!("{record:?}") };
+            saved.push((key.to_vec(), deadline, value.digest(NOW)));
             Ok::<_, FileError>(())
         })
         .unwrap();

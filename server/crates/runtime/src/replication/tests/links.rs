@@ -100,7 +100,7 @@ async fn world_with_unlisted_replicas() -> World {
 async fn run_for_seconds(world: &World, count: u8) {
     for _ in 0..count {
         for node in &world.0 {
-            node.replication.send_heartbeats(NOW_MS);
+            node.replication.send_heartbeats(NOW);
             node.replication.drop_abandoned_replicas();
         }
         sleep(Duration::from_secs(1)).await;

@@ -30,6 +30,7 @@ use rondache_protocol::{
         replicate::{Ack, SlotPosition, put_ack},
     },
     slot::slot_of,
+    time::{BootTime, UnixTime},
 };
 use rondache_store::{
     keyspace::{CommandContext, Keyspace, WrittenSlot},
@@ -45,7 +46,7 @@ use super::{
 };
 
 /// The time at which the tests begin.
-const NOW_MS: u64 = 1_700_000_000_000;
+const NOW: UnixTime = UnixTime::from_ms(1_700_000_000_000);
 
 /// A database that by default has all its keys in one slot.
 const WHOLE_DB: usize = 8;
@@ -71,11 +72,11 @@ impl TestNode {
 
         let (replication, outlets) = Replication::new(node.clone(), 2);
         let addr = SocketAddr::from(([127, 0, 0, 1], 0));
-        let session = Session::logged_in(node.clients.register(addr, addr, -1, NOW_MS));
+        let session = Session::logged_in(node.clients.register(addr, addr, -1, NOW));
 
         Self {
-            storage: NodeStorage::with_clock(replication.clone(), || NOW_MS),
-            mover: Mover::new(replication.clone(), NOW_MS),
+            storage: NodeStorage::with_clock(replication.clone(), || NOW),
+            mover: Mover::new(replication.clone(), NOW),
             node,
             replication,
             outlets,
@@ -91,15 +92,14 @@ impl TestNode {
     }
 
     /// Runs a command at this time. Its words are separated by spaces.
-    fn run_at(&mut self, now_ms: u64, line: &str) -> String {
+    fn run_at(&mut self, now: UnixTime, line: &str) -> String {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-        let reply =
-            run_on(&self.node, &mut self.session, &mut self.tools, &words, CommandContext::background_at(now_ms));
+        let reply = run_on(&self.node, &mut self.session, &mut self.tools, &words, CommandContext::background_at(now));
         show_reply(&reply)
     }
 
     fn run(&mut self, line: &str) -> String {
-        self.run_at(NOW_MS, line)
+        self.run_at(NOW, line)
     }
 
     /// The digest of each key that the node holds in the slot.
@@ -129,7 +129,7 @@ impl TestNode {
 
     /// Runs all queued slot copies to completion.
     fn finish_slot_copies(&mut self) {
-        while self.mover.step(0, NOW_MS) != Step::Idle {}
+        while self.mover.step(0, NOW) != Step::Idle {}
     }
 }
 
@@ -283,8 +283,9 @@ impl World {
     /// Asserts that neither node's change list would delete a key of the other, if they were merged as after a
     /// partition.
     fn assert_nothing_to_merge(&self, slot: u16, a: usize, b: usize) {
-        let [a, b] =
-            [a, b].map(|at| self.0[at].node.store.with_slot_control(slot, |control| control.changes(usize::MAX, 0)));
+        let [a, b] = [a, b].map(|at| {
+            self.0[at].node.store.with_slot_control(slot, |control| control.changes(usize::MAX, BootTime::ZERO))
+        });
         assert_eq!(
             a.changes_missing_from(&b)
                 .chain(b.changes_missing_from(&a))

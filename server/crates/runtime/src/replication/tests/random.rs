@@ -16,11 +16,11 @@ fn key(rng: &mut fastrand::Rng) -> String {
 }
 
 /// A random command on keys of one slot. Many fail because the key has another type.
-fn command(rng: &mut fastrand::Rng, now_ms: u64, db: usize) -> String {
+fn command(rng: &mut fastrand::Rng, now: UnixTime, db: usize) -> String {
     let a = key(rng);
     let b = key(rng);
     let n = rng.u64(..50);
-    let at_ms = now_ms + 1 + rng.u64(..3000);
+    let time = now + 1 + rng.u64(..3000);
 
     match rng.u8(..48) {
         0..4 => format!("SET {a} {n}"),
@@ -51,12 +51,12 @@ fn command(rng: &mut fastrand::Rng, now_ms: u64, db: usize) -> String {
         33 | 34 => format!("HSET {a} f{n} {n}"),
         35 => format!("HDEL {a} f{n}"),
         36 => format!("HINCRBY {a} f{n} 1"),
-        37 => format!("PEXPIREAT {a} {at_ms}"),
+        37 => format!("PEXPIREAT {a} {time}"),
         38 => format!("PERSIST {a}"),
         39 => format!("GETDEL {a}"),
         40 => format!("SETRANGE {a} 3 x{n}"),
         41 => format!("MSET {a} {n} {b} {n}"),
-        42 => format!("HPEXPIREAT {a} {at_ms} FIELDS 1 f{n}"),
+        42 => format!("HPEXPIREAT {a} {time} FIELDS 1 f{n}"),
         43 => format!("SORT {a} ALPHA STORE {b}"),
         44 => format!("INCRBYFLOAT {a} 0.5"),
         45 => format!("GET {a}"),
@@ -66,18 +66,18 @@ fn command(rng: &mut fastrand::Rng, now_ms: u64, db: usize) -> String {
 }
 
 /// Runs some commands, sometimes as a transaction.
-fn run_random_commands(node: &mut TestNode, rng: &mut fastrand::Rng, now_ms: &mut u64) {
+fn run_random_commands(node: &mut TestNode, rng: &mut fastrand::Rng, now: &mut UnixTime) {
     let is_transaction = rng.u8(..4) == 0;
     if is_transaction {
-        node.run_at(*now_ms, "MULTI");
+        node.run_at(*now, "MULTI");
     }
     for _ in 0..rng.u8(1..8) {
-        *now_ms += u64::from(!is_transaction) * rng.u64(..20);
-        let line = command(rng, *now_ms, node.session.db);
-        node.run_at(*now_ms, &line);
+        *now += u64::from(!is_transaction) * rng.u64(..20);
+        let line = command(rng, *now, node.session.db);
+        node.run_at(*now, &line);
     }
     if is_transaction {
-        node.run_at(*now_ms, "EXEC");
+        node.run_at(*now, "EXEC");
     }
 }
 
@@ -105,9 +105,9 @@ fn copy_under_load(seed: u64) {
     let (mut world, slot) = world_with_owned_slot(2, seed);
     add_filler_keys(&mut world.0[0]);
 
-    let mut now_ms = NOW_MS;
+    let mut now = NOW;
     for _ in 0..50 {
-        run_random_commands(&mut world.0[0], &mut rng, &mut now_ms);
+        run_random_commands(&mut world.0[0], &mut rng, &mut now);
     }
 
     let replica = world.id(1);
@@ -120,12 +120,12 @@ fn copy_under_load(seed: u64) {
     filled.iter().for_each(|slot| world.0[0].storage.execute_order(*slot, Order::Fill(replica)));
 
     loop {
-        run_random_commands(&mut world.0[0], &mut rng, &mut now_ms);
+        run_random_commands(&mut world.0[0], &mut rng, &mut now);
         match rng.u8(..4) {
             0 => drop(world.deliver_frames_and_acks(0, 1)),
             1 => world.reconnect(0, 1),
             _ => {
-                if world.0[0].mover.step(0, now_ms) == Step::Idle {
+                if world.0[0].mover.step(0, now) == Step::Idle {
                     break;
                 }
             }
@@ -138,7 +138,7 @@ fn copy_under_load(seed: u64) {
     world.assert_same(slot, 0, 1, &format!("seed {seed}, after the replica"));
 
     for _ in 0..20 {
-        run_random_commands(&mut world.0[0], &mut rng, &mut now_ms);
+        run_random_commands(&mut world.0[0], &mut rng, &mut now);
         if rng.bool() {
             world.deliver_frames_and_acks(0, 1);
         }
@@ -160,9 +160,9 @@ fn check_repeated_handoffs(seed: u64) {
     let mut rng = fastrand::Rng::with_seed(seed);
     let (mut world, slot) = world_with_owned_slot(3, seed);
 
-    let mut now_ms = NOW_MS;
+    let mut now = NOW;
     for _ in 0..30 {
-        run_random_commands(&mut world.0[0], &mut rng, &mut now_ms);
+        run_random_commands(&mut world.0[0], &mut rng, &mut now);
     }
     world.replicate(slot, 0, 1);
     world.replicate(slot, 0, 2);
@@ -170,7 +170,7 @@ fn check_repeated_handoffs(seed: u64) {
     let mut owner = 0;
     for round in 0..12 {
         for _ in 0..5 {
-            run_random_commands(&mut world.0[owner], &mut rng, &mut now_ms);
+            run_random_commands(&mut world.0[owner], &mut rng, &mut now);
         }
 
         let taker = (owner + 1 + rng.usize(..2)) % 3;
@@ -178,7 +178,7 @@ fn check_repeated_handoffs(seed: u64) {
         owner = taker;
 
         for _ in 0..3 {
-            run_random_commands(&mut world.0[owner], &mut rng, &mut now_ms);
+            run_random_commands(&mut world.0[owner], &mut rng, &mut now);
         }
         world.deliver_all_frames();
         for other in (0..3).filter(|other| *other != owner) {
@@ -206,7 +206,7 @@ fn a_flush_reaches_the_replicas_also_while_they_are_made() {
     let replica = world.id(1);
     world.0[0].storage.execute_order(slot, Order::Fill(replica));
     for _ in 0..2 {
-        assert_eq!(world.0[0].mover.step(0, NOW_MS), Step::Sent);
+        assert_eq!(world.0[0].mover.step(0, NOW), Step::Sent);
     }
 
     world.0[0].run("FLUSHALL");
@@ -234,10 +234,10 @@ fn discarded_keys_of_a_large_shard_go_with_a_sweep_or_before_the_next_role() {
         assert_eq!(replica.content(slot).len() as u64, FILLER_KEY_COUNT);
 
         match becomes_owner {
-            true => replica.node.store.with_slot_control(slot, |control| control.become_owner(2, true, &[], NOW_MS)),
-            false => {
-                (0..32).for_each(|turn| replica.mover.maintain(rondache_protocol::slot::SLOTS, turn * 100, NOW_MS))
-            }
+            true => replica.node.store.with_slot_control(slot, |control| control.become_owner(2, true, &[], NOW)),
+            false => (0..32).for_each(|turn| {
+                replica.mover.maintain(rondache_protocol::slot::SLOTS, BootTime::from_ms(turn * 100), NOW)
+            }),
         }
         assert!(replica.content(slot).is_empty());
     }

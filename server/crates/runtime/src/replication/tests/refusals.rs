@@ -150,20 +150,20 @@ fn a_gap_is_refused() {
 #[test]
 fn a_replica_that_differs_is_found_and_made_anew() {
     let mut world = world_with_replica();
-    world.0[0].replication.send_slot_digests([slot()], NOW_MS);
+    world.0[0].replication.send_slot_digests([slot()], NOW);
     world.deliver_all_frames();
     assert_eq!(world.0[0].drain_events(), []);
 
     let replica = &mut world.0[1];
     let node = replica.node.clone();
-    let command_context = CommandContext::background_at(NOW_MS);
+    let command_context = CommandContext::background_at(NOW);
     let mut keyspace = Keyspace::new(&node.store, &NoObserver, command_context);
     let key = keyspace.key(KEY.as_bytes());
     keyspace.hold_shard(key.shard());
     keyspace.put_string(&key, b"wrong", rondache_store::keyspace::Ttl::Clear);
     keyspace.release();
 
-    world.0[0].replication.send_slot_digests([slot()], NOW_MS);
+    world.0[0].replication.send_slot_digests([slot()], NOW);
     world.deliver_all_frames();
     assert_eq!(world.0[0].drain_events(), [replica_lost_event(&world)]);
     assert_eq!(world.0[1].replication.stats.get(ReplicationCount::Diverged), 1);
@@ -224,15 +224,15 @@ fn the_pace_of_replicas_is_bounded() {
 
     let replica = world.id(1);
     world.0[0].storage.execute_order(slot(), Order::Fill(replica));
-    let mut now_ms = NOW_MS;
+    let mut now = NOW;
     let mut waited_ms = 0;
 
     loop {
-        match world.0[0].mover.step(1_000_000, now_ms) {
+        match world.0[0].mover.step(1_000_000, now) {
             Step::Idle => break,
             Step::Sent => drop(world.deliver_frames_and_acks(0, 1)),
             Step::Wait(ms) => {
-                now_ms += ms;
+                now += ms;
                 waited_ms += ms;
             }
         }

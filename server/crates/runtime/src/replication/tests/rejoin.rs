@@ -39,7 +39,7 @@ fn heal_partition(world: &mut World) -> usize {
     world.0[1].storage.execute_order(slot(), Order::Merge(theirs.clone()));
     world.0[1].storage.execute_order(slot(), Order::Admit { to: loser, theirs, row });
     world.0[1].finish_slot_copies();
-    let bytes = world.0[1].replication.lag(NOW_MS).bytes;
+    let bytes = world.0[1].replication.lag(NOW).bytes;
     world.deliver_all_frames();
     bytes
 }

@@ -21,12 +21,12 @@ impl TestNode {
     fn run_forwarded_write(&mut self, number: u64, line: &str) {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         let command_context =
-            CommandContext { write_id: Some(WriteId { origin: 9, number }), ..CommandContext::background_at(NOW_MS) };
+            CommandContext { write_id: Some(WriteId { origin: 9, number }), ..CommandContext::background_at(NOW) };
         run_on(&self.node, &mut self.session, &mut self.tools, &words, command_context);
     }
 
     fn retention(&self) -> Retention {
-        self.node.settings.load().cluster.write_id_retention(clock::boot_ms())
+        self.node.settings.load().cluster.write_id_retention(clock::boot_time())
     }
 
     fn retry_status(&self, number: u64) -> RetryStatus {
@@ -34,7 +34,7 @@ impl TestNode {
     }
 
     fn retry_status_at_age(&self, number: u64, age_ms: u32) -> RetryStatus {
-        let command_context = CommandContext::background_at(NOW_MS);
+        let command_context = CommandContext::background_at(NOW);
         let options = rondache_store::keyspace::Options { retention: self.retention(), ..Default::default() };
         let mut keyspace = Keyspace::with_options(&self.node.store, &NoObserver, command_context, options);
         keyspace.hold_shard(usize::from(slot()) % rondache_store::SHARDS);
@@ -80,7 +80,7 @@ fn a_retry_is_answered_by_the_owner_and_by_every_replica_however_it_was_made() {
     let replica = world.id(1);
     world.0[0].storage.execute_order(slot(), Order::Fill(replica));
     // The replica is not complete yet, and does not have this key.
-    world.0[0].mover.step(0, NOW_MS);
+    world.0[0].mover.step(0, NOW);
     world.0[0].run_forwarded_write(2, &format!("INCR {KEY}"));
     world.0[0].finish_slot_copies();
     world.deliver_all_frames();
@@ -102,7 +102,10 @@ fn a_retry_is_answered_by_the_owner_and_by_every_replica_however_it_was_made() {
 fn new_replica_knows_up_to_when_the_owner_has_forgotten_writes() {
     const HOUR_MS: u32 = 3_600_000;
     let set_hour = |hour: u32| {
-        clock::simulated::set(Some(clock::simulated::Times { unix_ms: NOW_MS, boot_ms: (hour * HOUR_MS).into() }));
+        clock::simulated::set(Some(clock::simulated::Times {
+            unix_time: NOW,
+            boot_time: BootTime::from_ms((hour * HOUR_MS).into()),
+        }));
     };
 
     set_hour(1);
@@ -338,10 +341,10 @@ fn a_read_that_finds_a_key_expired_deletes_it_in_the_replica_and_is_no_effect_it
     world.replicate(slot, 0, 1);
 
     for read in ["GET {t}goes", "EXISTS {t}goes", "TTL {t}goes"] {
-        world.0[0].run_at(NOW_MS + 1001, read);
+        world.0[0].run_at(NOW + 1001, read);
         world.0[0].run("SET {t}goes v PX 1000");
     }
-    world.0[0].run_at(NOW_MS + 1001, "EXISTS {t}goes");
+    world.0[0].run_at(NOW + 1001, "EXISTS {t}goes");
     world.deliver_all_frames();
 
     assert_eq!(world.0[0].drain_events(), [], "the replica is whole");

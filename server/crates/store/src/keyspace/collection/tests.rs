@@ -3,6 +3,7 @@
 use std::fmt::Debug;
 
 use proptest::prelude::*;
+use rondache_protocol::time::UnixTime;
 
 use super::*;
 use crate::{
@@ -27,7 +28,7 @@ fn arbitrary_edit_steps() -> impl Strategy<Value = Vec<EditStep>> {
 fn with_locked_empty_key(test: impl FnOnce(&mut Keyspace<'_>, &Key<'_>)) {
     thread_local!(static STORE: Store = Store::new(1));
     STORE.with(|store| {
-        let mut ks = Keyspace::new(store, &NoObserver, CommandContext::background_at(0));
+        let mut ks = Keyspace::new(store, &NoObserver, CommandContext::background_at(UnixTime::ZERO));
         let key = store.key(0, b"key:00000000");
         ks.hold_shard(key.shard());
         ks.remove(&key);
@@ -43,30 +44,30 @@ fn assert_stored_matches_twin<T: CollectionType + Flatten + Clone + PartialEq + 
     let limits = EncodingLimits { list_max_listpack_size: 12, ..EncodingLimits::default() };
 
     with_locked_empty_key(|ks, key| {
-        let mut deadline_ms = None;
+        let mut deadline = None;
         for (at, step) in steps.iter().enumerate() {
             apply(&mut twin, step, &limits);
             apply(&mut *ks.collection_or_insert::<T>(key).unwrap(), step, &limits);
             assert_eq!(ks.remove_if_empty::<T>(key), twin.is_empty());
             if twin.is_empty() {
                 twin = T::default();
-                deadline_ms = None;
+                deadline = None;
                 continue;
             }
 
             if at % 5 == 4 {
-                deadline_ms = deadline_ms.xor(Some(99));
-                ks.set_deadline(key, deadline_ms);
+                deadline = deadline.xor(Some(UnixTime::from_ms(99)));
+                ks.set_deadline(key, deadline);
             } else if at % 7 == 6 {
-                let (taken, deadline_ms, _) = ks.take(key).unwrap();
-                ks.put_owned_value(key, taken, deadline_ms);
+                let (taken, deadline, _) = ks.take(key).unwrap();
+                ks.put_owned_value(key, taken, deadline);
             }
 
             let value = ks.peek(key).unwrap().value();
             let object = twin.clone().into_object();
             assert_eq!(
-                (ks.read_collection::<T>(key).unwrap().as_deref(), ks.deadline_ms(key)),
-                (Some(&twin), Some(deadline_ms))
+                (ks.read_collection::<T>(key).unwrap().as_deref(), ks.deadline(key)),
+                (Some(&twin), Some(deadline))
             );
             assert_eq!(rdb::dump_for_replica(value), rdb::dump_for_replica(Value::Object(&object)));
             assert_eq!(value.as_object().unwrap().encoding(), object.encoding());
@@ -110,9 +111,9 @@ proptest! {
     #[test]
     fn stored_hash_equals_its_twin(steps in arbitrary_edit_steps()) {
         assert_stored_matches_twin::<Hash>(&steps, |hash, (op, number, text), limits| match (op, number) {
-            (0..5, _) => _ = hash.insert(&[*number], text, 0, limits),
-            (5, 0) => _ = hash.set_deadline(&[0], 50, 0),
-            _ => _ = hash.remove(&[*number], 0),
+            (0..5, _) => _ = hash.insert(&[*number], text, UnixTime::ZERO, limits),
+            (5, 0) => _ = hash.set_deadline(&[0], UnixTime::from_ms(50), UnixTime::ZERO),
+            _ => _ = hash.remove(&[*number], UnixTime::ZERO),
         });
     }
 }
@@ -121,7 +122,12 @@ proptest! {
 fn flat_collection_is_never_taken_for_a_string() {
     for len in [5, 1024] {
         with_locked_empty_key(|ks, key| {
-            ks.collection_or_insert::<Hash>(key).unwrap().insert(b"f", &vec![b'v'; len], 0, &EncodingLimits::default());
+            ks.collection_or_insert::<Hash>(key).unwrap().insert(
+                b"f",
+                &vec![b'v'; len],
+                UnixTime::ZERO,
+                &EncodingLimits::default(),
+            );
             let form = ks.peek(key).unwrap().stored_representation().as_bytes().expect("it is flat").into_owned();
             assert!(ks.read_string(key).is_err() && ks.string_bytes_mut(key).is_err());
             assert!(ks.resize_string(key, form.len()).is_err() && ks.collection_mut::<Set>(key).is_err());

@@ -27,9 +27,12 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use rondache_protocol::bus::{
-    identity::Identity,
-    replicate::{FRAME_HEAD_LEN, PART_LEN_MAX, put_heartbeat, put_part},
+use rondache_protocol::{
+    bus::{
+        identity::Identity,
+        replicate::{FRAME_HEAD_LEN, PART_LEN_MAX, put_heartbeat, put_part},
+    },
+    time::UnixTime,
 };
 
 /// A frame is closed when it has this many bytes.
@@ -101,8 +104,8 @@ pub struct Frame {
     pub position: u64,
     /// The encoded frame: its position, then its records.
     pub bytes: Vec<u8>,
-    /// The owner's time when the first record was appended (Unix time in ms).
-    began_ms: u64,
+    /// The owner's time when the first record was appended.
+    began_at: UnixTime,
     /// The total number of records appended to the stream, up to the end of this frame.
     records: u64,
 }
@@ -164,7 +167,7 @@ pub struct Outgoing {
 struct SendBuffer {
     /// The frame that is being filled: room for its header, then records. Empty if there is none.
     open: Vec<u8>,
-    open_began_ms: u64,
+    open_began_at: UnixTime,
     /// Closed frames without an acknowledgement, in ascending order and without gaps.
     frames: VecDeque<Arc<Frame>>,
     /// The position of the open frame.
@@ -215,7 +218,7 @@ impl Outgoing {
     fn with_limit(to: Identity, stream: u16, backlog: Arc<Backlog>, unacked_bytes_max: usize) -> Arc<Self> {
         let buffer = SendBuffer {
             open: Vec::new(),
-            open_began_ms: 0,
+            open_began_at: UnixTime::ZERO,
             frames: VecDeque::new(),
             next: 1,
             sent: 0,
@@ -264,7 +267,7 @@ impl Outgoing {
     pub(crate) fn append(
         &self,
         generation: u64,
-        now_ms: u64,
+        now: UnixTime,
         write: impl FnOnce(&mut Vec<u8>),
     ) -> Result<Appended, Overflowed> {
         let mut buffer = self.buffer.lock();
@@ -276,7 +279,7 @@ impl Outgoing {
             return Err(Overflowed);
         }
 
-        let position = buffer.append(now_ms, write);
+        let position = buffer.append(now, write);
         Ok(Appended { position, owes_wake: buffer.is_asleep && buffer.is_ready_to_send() })
     }
 
@@ -357,8 +360,8 @@ impl Outgoing {
 
     /// Checks whether the replica is behind by more than [`LAG_MS_MAX`], and returns that. Call it several times a
     /// second.
-    pub fn check_lag(&self, now_ms: u64) -> bool {
-        let is_lagging = self.lag(now_ms).ms > LAG_MS_MAX;
+    pub fn check_lag(&self, now: UnixTime) -> bool {
+        let is_lagging = self.lag(now).ms > LAG_MS_MAX;
         self.is_lagging.store(is_lagging, Ordering::Relaxed);
         is_lagging
     }
@@ -386,13 +389,13 @@ impl Outgoing {
     }
 
     /// Sends a heartbeat. Does nothing if records are waiting for their acknowledgement anyway.
-    pub fn send_heartbeat_if_idle(&self, now_ms: u64) {
+    pub fn send_heartbeat_if_idle(&self, now: UnixTime) {
         {
             let mut buffer = self.buffer.lock();
             if buffer.is_closed || !buffer.frames.is_empty() || buffer.open.len() > FRAME_HEAD_LEN {
                 return;
             }
-            buffer.append(now_ms, |buf| put_heartbeat(buf, now_ms));
+            buffer.append(now, |buf| put_heartbeat(buf, now));
         }
         self.wake_sender();
     }
@@ -439,8 +442,8 @@ impl Outgoing {
         let is_awaited = buffer.is_ack_awaited();
         buffer.is_hurried = false;
         if is_awaited && buffer.is_ack_delayed {
-            let now_ms = buffer.open_began_ms;
-            buffer.append(now_ms, |buf| put_heartbeat(buf, now_ms));
+            let now = buffer.open_began_at;
+            buffer.append(now, |buf| put_heartbeat(buf, now));
         }
 
         let mut bytes = 0;
@@ -549,16 +552,16 @@ impl Outgoing {
     }
 
     /// How much the replica lags behind. After the clock was set back, a waiting record counts as old, not as new.
-    pub fn lag(&self, now_ms: u64) -> StreamLag {
+    pub fn lag(&self, now: UnixTime) -> StreamLag {
         let buffer = self.buffer.lock();
-        let began_ms = match buffer.frames.front() {
-            Some(frame) => Some(frame.began_ms),
-            None => (buffer.open.len() > FRAME_HEAD_LEN).then_some(buffer.open_began_ms),
+        let began_at = match buffer.frames.front() {
+            Some(frame) => Some(frame.began_at),
+            None => (buffer.open.len() > FRAME_HEAD_LEN).then_some(buffer.open_began_at),
         };
         StreamLag {
             records: buffer.records - buffer.records_acked,
             bytes: buffer.unacked_bytes + buffer.open.len(),
-            ms: began_ms.map_or(0, |began_ms| now_ms.abs_diff(began_ms)),
+            ms: began_at.map_or(0, |began_at| now.abs_diff(began_at)),
         }
     }
 }
@@ -589,12 +592,12 @@ impl SendBuffer {
         }
     }
 
-    fn append(&mut self, now_ms: u64, write: impl FnOnce(&mut Vec<u8>)) -> u64 {
+    fn append(&mut self, now: UnixTime, write: impl FnOnce(&mut Vec<u8>)) -> u64 {
         if self.open.len() >= FRAME_LEN_MAX {
             self.close_open_frame();
         }
 
-        self.begin_frame(now_ms);
+        self.begin_frame(now);
         let from = self.open.len();
         write(&mut self.open);
         self.records += u64::from(self.open.len() > from);
@@ -603,13 +606,13 @@ impl SendBuffer {
             let large = std::mem::take(&mut self.open);
             self.open.extend_from_slice(&large[..from]);
             self.record_len_max = self.record_len_max.max(large.len() - from);
-            self.append_split_record(now_ms, large, from);
+            self.append_split_record(now, large, from);
         }
         self.next
     }
 
     /// Appends a record that is too large for one frame, in parts of one frame each. It begins at `from` in `large`.
-    fn append_split_record(&mut self, now_ms: u64, mut large: Vec<u8>, from: usize) {
+    fn append_split_record(&mut self, now: UnixTime, mut large: Vec<u8>, from: usize) {
         // Cut from the end, so that the parts reuse the record's pages instead of being one more copy of it.
         let mut rest = Vec::new();
         for at in (from..large.len()).step_by(PART_LEN_MAX).rev() {
@@ -620,15 +623,15 @@ impl SendBuffer {
         while let Some(piece) = rest.pop() {
             if self.open.len() > FRAME_HEAD_LEN {
                 self.close_open_frame();
-                self.begin_frame(now_ms);
+                self.begin_frame(now);
             }
             put_part(&mut self.open, &piece, rest.is_empty());
         }
     }
 
-    fn begin_frame(&mut self, now_ms: u64) {
+    fn begin_frame(&mut self, now: UnixTime) {
         if self.open.len() <= FRAME_HEAD_LEN {
-            self.open_began_ms = now_ms;
+            self.open_began_at = now;
         }
         if self.open.is_empty() {
             self.open.extend_from_slice(&self.next.to_le_bytes());
@@ -651,9 +654,9 @@ impl SendBuffer {
         self.set_held_bytes(self.held_bytes + bytes.capacity());
 
         let position = self.next;
-        let began_ms = self.open_began_ms;
+        let began_at = self.open_began_at;
         let records = self.records;
-        self.frames.push_back(Arc::new(Frame { position, bytes, began_ms, records }));
+        self.frames.push_back(Arc::new(Frame { position, bytes, began_at, records }));
         self.next += 1;
         true
     }

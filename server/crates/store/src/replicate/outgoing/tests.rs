@@ -5,12 +5,17 @@ use rondache_protocol::bus::{
 
 use super::*;
 
+const fn at_ms(ms: u64) -> UnixTime {
+    UnixTime::from_ms(ms)
+}
+
 fn stream(limit: usize) -> Arc<Outgoing> {
     Outgoing::with_limit(Identity { generation: 1, id: NodeId(1) }, 0, Arc::default(), limit)
 }
 
-fn append_heartbeat(stream: &Outgoing, now_ms: u64) -> Result<Appended, Overflowed> {
-    stream.append(0, now_ms, |buf| put_heartbeat(buf, now_ms))
+fn append_heartbeat(stream: &Outgoing, ms: u64) -> Result<Appended, Overflowed> {
+    let now = at_ms(ms);
+    stream.append(0, now, |buf| put_heartbeat(buf, now))
 }
 
 /// Takes all frames: their positions and heartbeats.
@@ -21,7 +26,7 @@ fn take_heartbeat_frames(stream: &Outgoing) -> Vec<(u64, Vec<u64>)> {
     let beats = |records| {
         Records::new(records)
             .map(|record| match record {
-                Ok(Record::Heartbeat { now_ms }) => now_ms,
+                Ok(Record::Heartbeat { now }) => now.as_ms(),
                 other => panic!("{other:?}"),
             })
             .collect()
@@ -40,13 +45,13 @@ fn take_heartbeat_frames(stream: &Outgoing) -> Vec<(u64, Vec<u64>)> {
 #[test]
 fn heartbeats_are_sent_only_if_nothing_else_waits() {
     let stream = stream(1 << 20);
-    stream.send_heartbeat_if_idle(5);
-    stream.send_heartbeat_if_idle(6);
+    stream.send_heartbeat_if_idle(at_ms(5));
+    stream.send_heartbeat_if_idle(at_ms(6));
     assert_eq!(take_heartbeat_frames(&stream), [(1, vec![5])]);
-    stream.send_heartbeat_if_idle(7);
-    assert_eq!(stream.lag(9).records, 1);
+    stream.send_heartbeat_if_idle(at_ms(7));
+    assert_eq!(stream.lag(at_ms(9)).records, 1);
     stream.acknowledge(1);
-    stream.send_heartbeat_if_idle(8);
+    stream.send_heartbeat_if_idle(at_ms(8));
     assert_eq!(take_heartbeat_frames(&stream), [(2, vec![8])]);
 }
 
@@ -146,22 +151,22 @@ fn overflow_ends_all_waits() {
     append_heartbeat(&stream, 1).unwrap();
     take_heartbeat_frames(&stream);
     stream.discard_unacked();
-    stream.append(1, 9, |buf| put_heartbeat(buf, 9)).unwrap();
+    stream.append(1, at_ms(9), |buf| put_heartbeat(buf, at_ms(9))).unwrap();
     assert!(stream.poll_work(&Context::from_waker(Waker::noop())).is_ready());
 }
 
 #[test]
 fn unacknowledged_frames_are_sent_again_after_a_reconnect() {
     let stream = stream(1 << 20);
-    for now_ms in 1..4 {
-        append_heartbeat(&stream, now_ms).unwrap();
+    for ms in 1..4 {
+        append_heartbeat(&stream, ms).unwrap();
         take_heartbeat_frames(&stream);
     }
     stream.acknowledge(1);
     stream.resume(2);
     assert_eq!(take_heartbeat_frames(&stream), [(3, vec![3])]);
     stream.acknowledge(3);
-    assert_eq!(stream.lag(100), StreamLag::default());
+    assert_eq!(stream.lag(at_ms(100)), StreamLag::default());
 }
 
 #[test]
@@ -169,7 +174,7 @@ fn overflow_loses_the_replicas_and_leaves_a_gap() {
     let stream = stream(100);
     while append_heartbeat(&stream, 1).is_ok() {}
     assert_eq!((append_heartbeat(&stream, 1), stream.overflow_count()), (Err(Overflowed), 1));
-    let began = stream.append(1, 9, |buf| put_heartbeat(buf, 9)).unwrap();
+    let began = stream.append(1, at_ms(9), |buf| put_heartbeat(buf, at_ms(9))).unwrap();
     assert_eq!(take_heartbeat_frames(&stream), [(began.position, vec![9])]);
     assert!(began.position > 1);
 }
@@ -179,7 +184,7 @@ fn acknowledgement_after_an_overflow_confirms_no_discarded_record() {
     let stream = stream(1 << 20);
     let discarded = append_heartbeat(&stream, 1).unwrap().position;
     stream.discard_unacked();
-    let later = stream.append(1, 9, |buf| put_heartbeat(buf, 9)).unwrap().position;
+    let later = stream.append(1, at_ms(9), |buf| put_heartbeat(buf, at_ms(9))).unwrap().position;
     take_heartbeat_frames(&stream);
     stream.acknowledge(later);
     assert_eq!([discarded, later].map(|position| stream.is_applied(0, position)), [false, true]);
@@ -224,7 +229,7 @@ fn large_record_is_sent_in_parts() {
     let stream = stream(1 << 20);
     let large = vec![7_u8; 3 * PART_LEN_MAX / 2];
     append_heartbeat(&stream, 1).unwrap();
-    let appended = stream.append(0, 2, |buf| buf.extend_from_slice(&large)).unwrap();
+    let appended = stream.append(0, at_ms(2), |buf| buf.extend_from_slice(&large)).unwrap();
 
     let mut frames = Vec::new();
     stream.take_frames(&mut frames, usize::MAX);
@@ -256,7 +261,8 @@ fn longest_stream_overflows_when_all_together_exceed_their_limit() {
     let backlog = Arc::new(Backlog::default());
     backlog.set_limit(4 << 20);
     let [slow, short] = [0, 1].map(|at| Outgoing::new(Identity { generation: 1, id: NodeId(1) }, at, backlog.clone()));
-    let append = |stream: &Outgoing, len: usize| stream.append(0, 0, |buf| buf.resize(buf.len() + len, 0)).is_ok();
+    let append =
+        |stream: &Outgoing, len: usize| stream.append(0, UnixTime::ZERO, |buf| buf.resize(buf.len() + len, 0)).is_ok();
     assert!((0..10).all(|_| append(&short, 50_000)));
     while backlog.bytes() <= 4 << 20 {
         assert!(append(&slow, 50_000));

@@ -15,6 +15,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 
+use rondache_protocol::time::UnixTime;
 use smallvec::SmallVec;
 
 use super::{
@@ -50,7 +51,7 @@ pub enum FieldDeadline {
     /// The field has no deadline.
     Unset,
     /// The field expires at this unix time in milliseconds.
-    At(u64),
+    At(UnixTime),
 }
 
 /// After this many random picks that hit an expired field, the live fields are listed instead.
@@ -75,10 +76,10 @@ impl Hash {
 
     /// Number of fields that have not expired.
     #[inline]
-    pub fn len(&self, now_ms: u64) -> usize {
+    pub fn len(&self, now: UnixTime) -> usize {
         match &self.0 {
             Repr::Packed(packed) => packed.len(),
-            Repr::Table(table) => table.len_including_expired() - table.expired_len(now_ms),
+            Repr::Table(table) => table.len_including_expired() - table.expired_len(now),
         }
     }
 
@@ -93,22 +94,22 @@ impl Hash {
 
     /// Value of `field`.
     #[inline]
-    pub fn get(&self, field: &[u8], now_ms: u64) -> Option<&[u8]> {
+    pub fn get(&self, field: &[u8], now: UnixTime) -> Option<&[u8]> {
         match &self.0 {
             Repr::Packed(packed) => packed.get(field),
-            Repr::Table(table) => table.get(field, now_ms),
+            Repr::Table(table) => table.get(field, now),
         }
     }
 
     /// Whether there is such a field.
-    pub fn contains(&self, field: &[u8], now_ms: u64) -> bool {
-        self.get(field, now_ms).is_some()
+    pub fn contains(&self, field: &[u8], now: UnixTime) -> bool {
+        self.get(field, now).is_some()
     }
 
     /// Sets a field's value and removes its deadline. Returns whether the field is new.
     #[inline]
-    pub fn insert(&mut self, field: &[u8], value: &[u8], now_ms: u64, limits: &EncodingLimits) -> bool {
-        self.put(field, value, false, now_ms, limits)
+    pub fn insert(&mut self, field: &[u8], value: &[u8], now: UnixTime, limits: &EncodingLimits) -> bool {
+        self.put(field, value, false, now, limits)
     }
 
     /// Sets a field's value and keeps its deadline. Returns whether the field is new.
@@ -116,22 +117,22 @@ impl Hash {
         &mut self,
         field: &[u8],
         value: &[u8],
-        now_ms: u64,
+        now: UnixTime,
         limits: &EncodingLimits,
     ) -> bool {
-        self.put(field, value, true, now_ms, limits)
+        self.put(field, value, true, now, limits)
     }
 
     #[inline]
-    fn put(&mut self, field: &[u8], value: &[u8], keeps: bool, now_ms: u64, limits: &EncodingLimits) -> bool {
+    fn put(&mut self, field: &[u8], value: &[u8], keeps: bool, now: UnixTime, limits: &EncodingLimits) -> bool {
         match &mut self.0 {
-            Repr::Table(table) => table.insert(field, value, keeps, now_ms),
+            Repr::Table(table) => table.insert(field, value, keeps, now),
             Repr::Packed(packed) => {
                 packed.acts_as_table |= field.len().max(value.len()) > limits.hash_max_listpack_value;
                 let bytes_max = if packed.acts_as_table { PACKED_AS_TABLE_BYTES_MAX } else { PACKED_BYTES_MAX };
                 let bytes = packed.buf.len() + field.len() + value.len();
                 if bytes > bytes_max && bytes - packed.get(field).map_or(0, <[u8]>::len) > bytes_max {
-                    return self.become_table().insert(field, value, keeps, now_ms);
+                    return self.become_table().insert(field, value, keeps, now);
                 }
 
                 let is_new = packed.insert(field, value);
@@ -148,8 +149,8 @@ impl Hash {
     fn become_table(&mut self) -> &mut FieldTable {
         if !matches!(self.0, Repr::Table(_)) {
             let mut table = FieldTable::with_capacity(self.len_including_expired() + 1);
-            for (field, value) in self.iter(0) {
-                table.insert(field, value, false, 0);
+            for (field, value) in self.iter(UnixTime::ZERO) {
+                table.insert(field, value, false, UnixTime::ZERO);
             }
             self.0 = Repr::Table(Box::new(table));
         }
@@ -160,28 +161,28 @@ impl Hash {
     }
 
     /// Removes a field. Returns whether it existed and had not expired.
-    pub fn remove(&mut self, field: &[u8], now_ms: u64) -> bool {
+    pub fn remove(&mut self, field: &[u8], now: UnixTime) -> bool {
         match &mut self.0 {
             Repr::Packed(packed) => packed.remove(field),
-            Repr::Table(table) => table.remove(field, now_ms),
+            Repr::Table(table) => table.remove(field, now),
         }
     }
 
     /// All fields that have not expired, with their values.
-    pub fn iter(&self, now_ms: u64) -> HashIter<'_> {
-        HashIter::new(self, now_ms)
+    pub fn iter(&self, now: UnixTime) -> HashIter<'_> {
+        HashIter::new(self, now)
     }
 
     /// All fields in memory, including expired ones, with their deadlines. Inserting them into a new hash in this order
     /// keeps the cursors of scans valid.
-    pub(crate) fn iter_with_deadlines(&self) -> impl Iterator<Item = (&[u8], &[u8], Option<u64>)> {
+    pub(crate) fn iter_with_deadlines(&self) -> impl Iterator<Item = (&[u8], &[u8], Option<UnixTime>)> {
         self.iter_stored_from(0)
     }
 
     /// As [`Hash::iter_with_deadlines`], without the first `from` fields.
-    pub(crate) fn iter_stored_from(&self, from: usize) -> impl Iterator<Item = (&[u8], &[u8], Option<u64>)> {
+    pub(crate) fn iter_stored_from(&self, from: usize) -> impl Iterator<Item = (&[u8], &[u8], Option<UnixTime>)> {
         let (packed, table) = match &self.0 {
-            Repr::Packed(_) => (Some(self.iter(0)), None),
+            Repr::Packed(_) => (Some(self.iter(UnixTime::ZERO)), None),
             Repr::Table(table) => (None, Some(table)),
         };
         let packed = packed.into_iter().flatten().skip(from).map(|(field, value)| (field, value, None));
@@ -190,7 +191,7 @@ impl Hash {
     }
 
     /// A random field that has not expired, with its value.
-    pub fn random(&self, rng: &mut fastrand::Rng, now_ms: u64) -> Option<FieldValue<'_>> {
+    pub fn random(&self, rng: &mut fastrand::Rng, now: UnixTime) -> Option<FieldValue<'_>> {
         let total = self.len_including_expired();
         if total == 0 {
             return None;
@@ -199,9 +200,9 @@ impl Hash {
         match &self.0 {
             Repr::Packed(packed) => packed.iter().nth(rng.usize(..total)),
             Repr::Table(table) => {
-                let quick = (0..RANDOM_TRIES).find_map(|_| table.live_pair_at(rng.usize(..total), now_ms));
+                let quick = (0..RANDOM_TRIES).find_map(|_| table.live_pair_at(rng.usize(..total), now));
                 quick.or_else(|| {
-                    let live: Vec<_> = self.iter(now_ms).collect();
+                    let live: Vec<_> = self.iter(now).collect();
                     rng.choice(live)
                 })
             }
@@ -209,16 +210,16 @@ impl Hash {
     }
 
     /// `count` distinct random fields that have not expired, with their values. Fewer if the hash has fewer.
-    pub fn random_distinct(&self, rng: &mut fastrand::Rng, count: usize, now_ms: u64) -> Vec<FieldValue<'_>> {
-        let len = self.len(now_ms);
+    pub fn random_distinct(&self, rng: &mut fastrand::Rng, count: usize, now: UnixTime) -> Vec<FieldValue<'_>> {
+        let len = self.len(now);
         let indexes = random_distinct_indexes(rng, len, count);
         match &self.0 {
             Repr::Table(table) if len == table.len_including_expired() => {
-                indexes.into_iter().filter_map(|index| table.live_pair_at(index, now_ms)).collect()
+                indexes.into_iter().filter_map(|index| table.live_pair_at(index, now)).collect()
             }
             _ => {
                 let mut wanted = indexes.into_iter().peekable();
-                let pairs = self.iter(now_ms).enumerate();
+                let pairs = self.iter(now).enumerate();
                 pairs.filter(|(index, _)| wanted.next_if_eq(index).is_some()).map(|(_, pair)| pair).collect()
             }
         }
@@ -229,9 +230,9 @@ impl Hash {
     ///
     /// A field that exists from the first call to the last is visited at least once. A `listpack` is visited
     /// completely in one call.
-    pub fn scan(&self, cursor: u64, count: usize, now_ms: u64, mut visit: impl FnMut(&[u8], &[u8])) -> u64 {
+    pub fn scan(&self, cursor: u64, count: usize, now: UnixTime, mut visit: impl FnMut(&[u8], &[u8])) -> u64 {
         match &self.0 {
-            Repr::Table(table) => table.scan(cursor, count, now_ms, visit),
+            Repr::Table(table) => table.scan(cursor, count, now, visit),
             Repr::Packed(packed) if packed.acts_as_table => {
                 let from = if cursor == 0 { packed.len() } else { cursor.min(packed.len() as u64) as usize };
                 let to = from.saturating_sub(count.max(1));
@@ -240,41 +241,41 @@ impl Hash {
                 to as u64
             }
             Repr::Packed(_) => {
-                self.iter(now_ms).for_each(|(field, value)| visit(field, value));
+                self.iter(now).for_each(|(field, value)| visit(field, value));
                 0
             }
         }
     }
 
     /// When `field` expires.
-    pub fn deadline(&self, field: &[u8], now_ms: u64) -> FieldDeadline {
+    pub fn deadline(&self, field: &[u8], now: UnixTime) -> FieldDeadline {
         match &self.0 {
             Repr::Packed(packed) if packed.get(field).is_some() => FieldDeadline::Unset,
             Repr::Packed(_) => FieldDeadline::Missing,
-            Repr::Table(table) => match table.find(field, now_ms) {
+            Repr::Table(table) => match table.find(field, now) {
                 Some(index) => table.deadline(index).map_or(FieldDeadline::Unset, FieldDeadline::At),
                 None => FieldDeadline::Missing,
             },
         }
     }
 
-    /// Sets the deadline of `field` (Unix time in ms). Returns whether the field exists.
-    pub fn set_deadline(&mut self, field: &[u8], deadline_ms: u64, now_ms: u64) -> bool {
-        if !self.contains(field, now_ms) {
+    /// Sets the deadline of `field`. Returns whether the field exists.
+    pub fn set_deadline(&mut self, field: &[u8], deadline: UnixTime, now: UnixTime) -> bool {
+        if !self.contains(field, now) {
             return false;
         }
         let table = self.become_table();
-        if let Some(index) = table.find(field, now_ms) {
-            table.set_deadline(index, deadline_ms);
+        if let Some(index) = table.find(field, now) {
+            table.set_deadline(index, deadline);
         }
         true
     }
 
     /// Removes the deadline of `field`, and returns what it was.
-    pub fn persist(&mut self, field: &[u8], now_ms: u64) -> FieldDeadline {
-        let deadline = self.deadline(field, now_ms);
+    pub fn persist(&mut self, field: &[u8], now: UnixTime) -> FieldDeadline {
+        let deadline = self.deadline(field, now);
         if let (FieldDeadline::At(_), Repr::Table(table)) = (deadline, &mut self.0)
-            && let Some(index) = table.find(field, now_ms)
+            && let Some(index) = table.find(field, now)
         {
             table.clear_deadline(index);
         }
@@ -282,26 +283,26 @@ impl Hash {
     }
 
     /// Removes up to `limit` expired fields, earliest deadline first, and returns them.
-    pub fn take_expired(&mut self, now_ms: u64, limit: usize) -> Vec<ByteStr> {
+    pub fn take_expired(&mut self, now: UnixTime, limit: usize) -> Vec<ByteStr> {
         let mut fields = Vec::new();
         if let Repr::Table(table) = &mut self.0 {
-            table.take_expired(now_ms, limit, |field| fields.push(ByteStr::new(field)));
+            table.take_expired(now, limit, |field| fields.push(ByteStr::new(field)));
         }
         fields
     }
 
     /// Removes a field if it has expired, and returns it.
-    pub fn take_if_expired(&mut self, field: &[u8], now_ms: u64) -> Option<ByteStr> {
+    pub fn take_if_expired(&mut self, field: &[u8], now: UnixTime) -> Option<ByteStr> {
         let len_before = self.len_including_expired();
-        if !self.contains(field, now_ms) {
-            self.remove(field, now_ms);
+        if !self.contains(field, now) {
+            self.remove(field, now);
         }
         (self.len_including_expired() < len_before).then(|| ByteStr::new(field))
     }
 
-    /// The earliest deadline of any field (Unix time in ms), passed or not.
+    /// The earliest deadline of any field, passed or not.
     #[inline]
-    pub fn earliest_deadline(&self) -> Option<u64> {
+    pub fn earliest_deadline(&self) -> Option<UnixTime> {
         match &self.0 {
             Repr::Packed(_) => None,
             Repr::Table(table) => table.earliest_deadline(),
@@ -371,9 +372,9 @@ impl PartialEq for Hash {
     fn eq(&self, other: &Self) -> bool {
         self.len_including_expired() == other.len_including_expired()
             && self.deadline_count() == other.deadline_count()
-            && self.iter_with_deadlines().all(|(field, value, deadline_ms)| {
-                let deadline = deadline_ms.map_or(FieldDeadline::Unset, FieldDeadline::At);
-                other.get(field, 0) == Some(value) && other.deadline(field, 0) == deadline
+            && self.iter_with_deadlines().all(|(field, value, deadline)| {
+                let deadline = deadline.map_or(FieldDeadline::Unset, FieldDeadline::At);
+                other.get(field, UnixTime::ZERO) == Some(value) && other.deadline(field, UnixTime::ZERO) == deadline
             })
     }
 }
@@ -387,14 +388,14 @@ pub struct HashIter<'a>(HashIterState<'a>);
 #[derive(Clone, Debug)]
 enum HashIterState<'a> {
     Packed(pairs::Iter<'a>),
-    Table { table: &'a FieldTable, next: usize, now_ms: u64 },
+    Table { table: &'a FieldTable, next: usize, now: UnixTime },
 }
 
 impl<'a> HashIter<'a> {
-    fn new(hash: &'a Hash, now_ms: u64) -> Self {
+    fn new(hash: &'a Hash, now: UnixTime) -> Self {
         Self(match &hash.0 {
             Repr::Packed(packed) => HashIterState::Packed(packed.iter()),
-            Repr::Table(table) => HashIterState::Table { table, next: 0, now_ms },
+            Repr::Table(table) => HashIterState::Table { table, next: 0, now },
         })
     }
 }
@@ -406,10 +407,10 @@ impl<'a> Iterator for HashIter<'a> {
     fn next(&mut self) -> Option<Self::Item> {
         match &mut self.0 {
             HashIterState::Packed(packed) => packed.next(),
-            HashIterState::Table { table, next, now_ms } => {
+            HashIterState::Table { table, next, now } => {
                 while *next < table.len_including_expired() {
                     *next += 1;
-                    if let Some(pair) = table.live_pair_at(*next - 1, *now_ms) {
+                    if let Some(pair) = table.live_pair_at(*next - 1, *now) {
                         return Some(pair);
                     }
                 }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use rondache_protocol::time::UnixTime;
+
 use crate::types::indexed::{Entry, IndexedTable};
 
 /// Fields by name. The deadlines take memory only if a field has one.
@@ -29,43 +31,43 @@ impl FieldTable {
         blocks.max_by_key(|block| block.len())
     }
 
-    pub(super) fn expired_len(&self, now_ms: u64) -> usize {
-        self.deadlines.as_ref().map_or(0, |deadlines| deadlines.expired_count(now_ms))
+    pub(super) fn expired_len(&self, now: UnixTime) -> usize {
+        self.deadlines.as_ref().map_or(0, |deadlines| deadlines.expired_count(now))
     }
 
     #[inline]
-    fn is_expired(&self, index: usize, now_ms: u64) -> bool {
-        self.deadlines.as_ref().is_some_and(|deadlines| deadlines.has_passed(index, now_ms))
+    fn is_expired(&self, index: usize, now: UnixTime) -> bool {
+        self.deadlines.as_ref().is_some_and(|deadlines| deadlines.has_passed(index, now))
     }
 
     /// Index of a field that has not expired.
     #[inline]
-    pub(super) fn find(&self, field: &[u8], now_ms: u64) -> Option<usize> {
-        self.table.find(field).filter(|&index| !self.is_expired(index, now_ms))
+    pub(super) fn find(&self, field: &[u8], now: UnixTime) -> Option<usize> {
+        self.table.find(field).filter(|&index| !self.is_expired(index, now))
     }
 
     /// The field at `index`, unless it expired.
     #[inline]
-    pub(super) fn live_pair_at(&self, index: usize, now_ms: u64) -> Option<(&[u8], &[u8])> {
-        self.table.at(index).filter(|_| !self.is_expired(index, now_ms)).map(Pair::field_and_value)
+    pub(super) fn live_pair_at(&self, index: usize, now: UnixTime) -> Option<(&[u8], &[u8])> {
+        self.table.at(index).filter(|_| !self.is_expired(index, now)).map(Pair::field_and_value)
     }
 
     /// The field at `index`, expired or not, with its deadline.
-    pub(super) fn at_with_deadline(&self, index: usize) -> Option<(&[u8], &[u8], Option<u64>)> {
+    pub(super) fn at_with_deadline(&self, index: usize) -> Option<(&[u8], &[u8], Option<UnixTime>)> {
         let (field, value) = self.table.at(index)?.field_and_value();
         Some((field, value, self.deadline(index)))
     }
 
     #[inline]
-    pub(super) fn get(&self, field: &[u8], now_ms: u64) -> Option<&[u8]> {
-        let index = self.find(field, now_ms)?;
+    pub(super) fn get(&self, field: &[u8], now: UnixTime) -> Option<&[u8]> {
+        let index = self.find(field, now)?;
         self.table.at(index).map(Pair::value)
     }
 
     /// Sets a field's value. Returns whether it is new. Keeps the deadline only if `keeps_deadline` is set and the
     /// deadline has not passed.
     #[inline]
-    pub(super) fn insert(&mut self, field: &[u8], value: &[u8], keeps_deadline: bool, now_ms: u64) -> bool {
+    pub(super) fn insert(&mut self, field: &[u8], value: &[u8], keeps_deadline: bool, now: UnixTime) -> bool {
         let (index, is_new) = self.table.find_or_insert_with(field, || Pair::new(field, value));
         if is_new {
             return true;
@@ -73,7 +75,7 @@ impl FieldTable {
         if let Some(pair) = self.table.at_mut(index) {
             pair.set_value(value);
         }
-        let was_expired = self.is_expired(index, now_ms);
+        let was_expired = self.is_expired(index, now);
         if was_expired || !keeps_deadline {
             self.clear_deadline(index);
         }
@@ -81,11 +83,11 @@ impl FieldTable {
     }
 
     /// Removes a field. Returns whether it existed and had not expired.
-    pub(super) fn remove(&mut self, field: &[u8], now_ms: u64) -> bool {
+    pub(super) fn remove(&mut self, field: &[u8], now: UnixTime) -> bool {
         let Some(index) = self.table.find(field) else {
             return false;
         };
-        let was_live = !self.is_expired(index, now_ms);
+        let was_live = !self.is_expired(index, now);
         self.remove_at(index);
         was_live
     }
@@ -99,16 +101,16 @@ impl FieldTable {
         Some(removed.entry)
     }
 
-    pub(super) fn deadline(&self, index: usize) -> Option<u64> {
+    pub(super) fn deadline(&self, index: usize) -> Option<UnixTime> {
         self.deadlines.as_ref()?.get(index)
     }
 
-    pub(super) fn set_deadline(&mut self, index: usize, deadline_ms: u64) {
-        self.deadlines.get_or_insert_default().set(index, deadline_ms);
+    pub(super) fn set_deadline(&mut self, index: usize, deadline: UnixTime) {
+        self.deadlines.get_or_insert_default().set(index, deadline);
     }
 
     /// Removes a field's deadline, and returns it.
-    pub(super) fn clear_deadline(&mut self, index: usize) -> Option<u64> {
+    pub(super) fn clear_deadline(&mut self, index: usize) -> Option<UnixTime> {
         let cleared = self.deadlines.as_mut()?.clear(index);
         self.drop_unused_deadlines();
         cleared
@@ -120,7 +122,7 @@ impl FieldTable {
         }
     }
 
-    pub(super) fn earliest_deadline(&self) -> Option<u64> {
+    pub(super) fn earliest_deadline(&self) -> Option<UnixTime> {
         self.deadlines.as_ref()?.earliest()
     }
 
@@ -129,10 +131,9 @@ impl FieldTable {
     }
 
     /// Removes up to `limit` expired fields, the earliest deadline first.
-    pub(super) fn take_expired(&mut self, now_ms: u64, limit: usize, mut taken: impl FnMut(&[u8])) {
+    pub(super) fn take_expired(&mut self, now: UnixTime, limit: usize, mut taken: impl FnMut(&[u8])) {
         for _ in 0..limit {
-            let Some(index) = self.deadlines.as_ref().and_then(|deadlines| deadlines.first_expired_index(now_ms))
-            else {
+            let Some(index) = self.deadlines.as_ref().and_then(|deadlines| deadlines.first_expired_index(now)) else {
                 return;
             };
             if let Some(pair) = self.remove_at(index) {
@@ -141,9 +142,9 @@ impl FieldTable {
         }
     }
 
-    pub(super) fn scan(&self, cursor: u64, count: usize, now_ms: u64, mut visit: impl FnMut(&[u8], &[u8])) -> u64 {
+    pub(super) fn scan(&self, cursor: u64, count: usize, now: UnixTime, mut visit: impl FnMut(&[u8], &[u8])) -> u64 {
         self.table.scan(cursor, count, |index, pair| {
-            if !self.is_expired(index, now_ms) {
+            if !self.is_expired(index, now) {
                 let (field, value) = pair.field_and_value();
                 visit(field, value);
             }
@@ -237,51 +238,51 @@ impl Entry for Pair {
     }
 }
 
-const NO_DEADLINE: u64 = u64::MAX;
+const NO_DEADLINE: UnixTime = UnixTime::MAX;
 
 /// Whether a deadline has passed. It counts as passed from its own millisecond on.
 #[inline]
-pub(super) fn has_passed(deadline_ms: u64, now_ms: u64) -> bool {
-    deadline_ms <= now_ms
+pub(super) fn has_passed(deadline: UnixTime, now: UnixTime) -> bool {
+    deadline <= now
 }
 
 /// Deadlines (unix, ms) by the index of their field, and the indexes in order of their deadlines.
 #[derive(Clone, Debug, Default)]
 struct Deadlines {
-    by_index: Vec<u64>,
-    order: BTreeSet<(u64, u32)>,
+    by_index: Vec<UnixTime>,
+    order: BTreeSet<(UnixTime, u32)>,
 }
 
 impl Deadlines {
     #[inline]
-    fn get(&self, index: usize) -> Option<u64> {
-        self.by_index.get(index).copied().filter(|&deadline_ms| deadline_ms != NO_DEADLINE)
+    fn get(&self, index: usize) -> Option<UnixTime> {
+        self.by_index.get(index).copied().filter(|&deadline| deadline != NO_DEADLINE)
     }
 
-    fn has_passed(&self, index: usize, now_ms: u64) -> bool {
-        self.get(index).is_some_and(|deadline_ms| has_passed(deadline_ms, now_ms))
+    fn has_passed(&self, index: usize, now: UnixTime) -> bool {
+        self.get(index).is_some_and(|deadline| has_passed(deadline, now))
     }
 
-    /// Sets or changes a deadline. `u64::MAX` is reserved for "no deadline", so it is stored as `u64::MAX - 1`.
-    fn set(&mut self, index: usize, deadline_ms: u64) {
+    /// Sets or changes a deadline. `UnixTime::MAX` is reserved for "no deadline", so it is stored as 1 ms earlier.
+    fn set(&mut self, index: usize, deadline: UnixTime) {
         self.clear(index);
-        let deadline_ms = deadline_ms.min(NO_DEADLINE - 1);
+        let deadline = deadline.min(NO_DEADLINE - 1);
         if self.by_index.len() <= index {
             if self.by_index.capacity() <= index {
                 self.by_index.reserve_exact(index + 1 + index / 2 - self.by_index.len());
             }
             self.by_index.resize(index + 1, NO_DEADLINE);
         }
-        self.by_index[index] = deadline_ms;
-        self.order.insert((deadline_ms, index as u32));
+        self.by_index[index] = deadline;
+        self.order.insert((deadline, index as u32));
     }
 
     /// Removes a deadline, and returns it.
-    fn clear(&mut self, index: usize) -> Option<u64> {
-        let deadline_ms = self.get(index)?;
+    fn clear(&mut self, index: usize) -> Option<UnixTime> {
+        let deadline = self.get(index)?;
         self.by_index[index] = NO_DEADLINE;
-        self.order.remove(&(deadline_ms, index as u32));
-        Some(deadline_ms)
+        self.order.remove(&(deadline, index as u32));
+        Some(deadline)
     }
 
     /// Updates the deadlines after a removal from the table: the field at `index` is gone, and the one at `moved_from`
@@ -289,25 +290,25 @@ impl Deadlines {
     fn on_swap_remove(&mut self, index: usize, moved_from: Option<usize>) {
         self.clear(index);
         if let Some(last) = moved_from
-            && let Some(deadline_ms) = self.clear(last)
+            && let Some(deadline) = self.clear(last)
         {
-            self.set(index, deadline_ms);
+            self.set(index, deadline);
         }
         self.by_index.truncate(moved_from.unwrap_or(index));
     }
 
-    fn earliest(&self) -> Option<u64> {
-        self.order.first().map(|&(deadline_ms, _)| deadline_ms)
+    fn earliest(&self) -> Option<UnixTime> {
+        self.order.first().map(|&(deadline, _)| deadline)
     }
 
     /// Index of the field that expired first, if any did.
-    fn first_expired_index(&self, now_ms: u64) -> Option<usize> {
-        let &(deadline_ms, index) = self.order.first()?;
-        has_passed(deadline_ms, now_ms).then_some(index as usize)
+    fn first_expired_index(&self, now: UnixTime) -> Option<usize> {
+        let &(deadline, index) = self.order.first()?;
+        has_passed(deadline, now).then_some(index as usize)
     }
 
-    fn expired_count(&self, now_ms: u64) -> usize {
-        self.order.iter().take_while(|&&(deadline_ms, _)| has_passed(deadline_ms, now_ms)).count()
+    fn expired_count(&self, now: UnixTime) -> usize {
+        self.order.iter().take_while(|&&(deadline, _)| has_passed(deadline, now)).count()
     }
 
     fn len(&self) -> usize {
@@ -317,8 +318,8 @@ impl Deadlines {
     fn memory_usage(&self) -> usize {
         // A B-tree's nodes are about two thirds full.
         size_of::<Self>()
-            + self.by_index.capacity() * size_of::<u64>()
-            + self.order.len() * size_of::<(u64, u32)>() * 3 / 2
+            + self.by_index.capacity() * size_of::<UnixTime>()
+            + self.order.len() * size_of::<(UnixTime, u32)>() * 3 / 2
     }
 }
 

@@ -14,7 +14,11 @@ enum Op {
     Wait(u64),
 }
 
-type Model = HashMap<Vec<u8>, (Vec<u8>, Option<u64>)>;
+type Model = HashMap<Vec<u8>, (Vec<u8>, Option<UnixTime>)>;
+
+const fn at_ms(ms: u64) -> UnixTime {
+    UnixTime::from_ms(ms)
+}
 
 fn field_name(number: u8) -> Vec<u8> {
     format!("field:{number}").into_bytes()
@@ -39,29 +43,29 @@ fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
-fn is_live(deadline: Option<u64>, now_ms: u64) -> bool {
-    deadline.is_none_or(|deadline_ms| deadline_ms > now_ms)
+fn is_live(deadline: Option<UnixTime>, now: UnixTime) -> bool {
+    deadline.is_none_or(|deadline| deadline > now)
 }
 
-fn insert_in_model(model: &mut Model, field: Vec<u8>, value: Vec<u8>, keeps: bool, now_ms: u64) -> bool {
-    let former = model.get(&field).filter(|(_, deadline)| is_live(*deadline, now_ms)).cloned();
+fn insert_in_model(model: &mut Model, field: Vec<u8>, value: Vec<u8>, keeps: bool, now: UnixTime) -> bool {
+    let former = model.get(&field).filter(|(_, deadline)| is_live(*deadline, now)).cloned();
     let deadline = former.as_ref().filter(|_| keeps).and_then(|(_, deadline)| *deadline);
     model.insert(field, (value, deadline));
     former.is_none()
 }
 
-fn take_expired_from_model(model: &mut Model, fields: &[ByteStr], now_ms: u64) {
-    let mut last_ms = 0;
+fn take_expired_from_model(model: &mut Model, fields: &[ByteStr], now: UnixTime) {
+    let mut last = UnixTime::ZERO;
     for field in fields {
         let (_, deadline) = model.remove(&field[..]).expect("only fields of the hash expire");
-        let deadline_ms = deadline.expect("only fields with a deadline expire");
-        assert!(deadline_ms <= now_ms && deadline_ms >= last_ms);
-        last_ms = deadline_ms;
+        let deadline = deadline.expect("only fields with a deadline expire");
+        assert!(deadline <= now && deadline >= last);
+        last = deadline;
     }
 }
 
-fn apply(op: Op, hash: &mut Hash, model: &mut Model, now_ms: &mut u64, limits: &EncodingLimits) {
-    let now = *now_ms;
+fn apply(op: Op, hash: &mut Hash, model: &mut Model, clock: &mut UnixTime, limits: &EncodingLimits) {
+    let now = *clock;
     let live = |model: &Model, field: &[u8]| model.get(field).is_some_and(|(_, deadline)| is_live(*deadline, now));
 
     match op {
@@ -100,30 +104,30 @@ fn apply(op: Op, hash: &mut Hash, model: &mut Model, now_ms: &mut u64, limits: &
             assert_eq!(fields.len(), expired.min(limit));
             take_expired_from_model(model, &fields, now);
         }
-        Op::Wait(ms) => *now_ms += ms,
+        Op::Wait(ms) => *clock += ms,
     }
 }
 
-fn assert_matches_model(hash: &Hash, model: &Model, now_ms: u64, rng: &mut fastrand::Rng) {
+fn assert_matches_model(hash: &Hash, model: &Model, now: UnixTime, rng: &mut fastrand::Rng) {
     let live: HashMap<&[u8], &[u8]> = model
         .iter()
-        .filter(|(_, (_, deadline))| is_live(*deadline, now_ms))
+        .filter(|(_, (_, deadline))| is_live(*deadline, now))
         .map(|(field, (value, _))| (&field[..], &value[..]))
         .collect();
 
-    assert_eq!(hash.iter(now_ms).collect::<HashMap<_, _>>(), live);
-    assert_eq!((hash.len(now_ms), hash.len_including_expired()), (live.len(), model.len()));
+    assert_eq!(hash.iter(now).collect::<HashMap<_, _>>(), live);
+    assert_eq!((hash.len(now), hash.len_including_expired()), (live.len(), model.len()));
     assert_eq!(hash.earliest_deadline(), model.values().filter_map(|(_, deadline)| *deadline).min());
     for (field, (value, deadline)) in model {
-        let value = Some(&value[..]).filter(|_| is_live(*deadline, now_ms));
-        assert_eq!(hash.get(field, now_ms), value);
+        let value = Some(&value[..]).filter(|_| is_live(*deadline, now));
+        assert_eq!(hash.get(field, now), value);
     }
 
-    let some: HashMap<_, _> = hash.random_distinct(rng, 4, now_ms).into_iter().collect();
+    let some: HashMap<_, _> = hash.random_distinct(rng, 4, now).into_iter().collect();
     assert_eq!(some.len(), live.len().min(4));
-    let picked = some.into_iter().chain(hash.random(rng, now_ms));
+    let picked = some.into_iter().chain(hash.random(rng, now));
     picked.for_each(|(field, value)| assert_eq!(live.get(field), Some(&value)));
-    assert_eq!(hash.random(rng, now_ms).is_some(), !live.is_empty());
+    assert_eq!(hash.random(rng, now).is_some(), !live.is_empty());
 }
 
 proptest! {
@@ -137,22 +141,22 @@ proptest! {
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut hash = Hash::new();
         let mut model = Model::new();
-        let mut now_ms = 1000;
+        let mut now = at_ms(1000);
 
         for (step, op) in ops.into_iter().enumerate() {
-            apply(op, &mut hash, &mut model, &mut now_ms, &limits);
+            apply(op, &mut hash, &mut model, &mut now, &limits);
             if step % 10 == 0 {
-                assert_matches_model(&hash, &model, now_ms, &mut rng);
+                assert_matches_model(&hash, &model, now, &mut rng);
             }
         }
-        assert_matches_model(&hash, &model, now_ms, &mut rng);
+        assert_matches_model(&hash, &model, now, &mut rng);
     }
 }
 
 fn hash_with_fields(fields: usize) -> Hash {
     let mut hash = Hash::new();
     for number in 0..fields {
-        hash.insert(format!("f{number}").as_bytes(), b"v", 0, &EncodingLimits::default());
+        hash.insert(format!("f{number}").as_bytes(), b"v", UnixTime::ZERO, &EncodingLimits::default());
     }
     hash
 }
@@ -162,21 +166,21 @@ fn too_many_or_too_long_fields_make_a_table() {
     assert_eq!(hash_with_fields(512).encoding(), "listpack");
     assert_eq!(hash_with_fields(513).encoding(), "hashtable");
     let mut hash = hash_with_fields(1);
-    hash.insert(b"f0", &[b'v'; 64], 0, &EncodingLimits::default());
+    hash.insert(b"f0", &[b'v'; 64], UnixTime::ZERO, &EncodingLimits::default());
     assert_eq!(hash.encoding(), "listpack");
-    hash.insert(b"f0", &[b'v'; 65], 0, &EncodingLimits::default());
+    hash.insert(b"f0", &[b'v'; 65], UnixTime::ZERO, &EncodingLimits::default());
     assert_eq!(hash.encoding(), "hashtable");
-    assert_eq!(hash.get(b"f0", 0).map(<[u8]>::len), Some(65));
+    assert_eq!(hash.get(b"f0", UnixTime::ZERO).map(<[u8]>::len), Some(65));
 }
 
 #[test]
 fn a_field_is_hidden_from_the_millisecond_of_its_deadline_on() {
     let mut hash = hash_with_fields(2);
-    assert!(hash.set_deadline(b"f0", 100, 0));
-    assert_eq!(hash.get(b"f0", 99), Some(&b"v"[..]));
-    assert_eq!(hash.get(b"f0", 100), None);
-    assert_eq!((hash.len(100), hash.len_including_expired()), (1, 2));
-    assert_eq!(hash.take_expired(100, 10), [ByteStr::new(b"f0")]);
+    assert!(hash.set_deadline(b"f0", at_ms(100), UnixTime::ZERO));
+    assert_eq!(hash.get(b"f0", at_ms(99)), Some(&b"v"[..]));
+    assert_eq!(hash.get(b"f0", at_ms(100)), None);
+    assert_eq!((hash.len(at_ms(100)), hash.len_including_expired()), (1, 2));
+    assert_eq!(hash.take_expired(at_ms(100), 10), [ByteStr::new(b"f0")]);
     assert_eq!((hash.len_including_expired(), hash.deadline_count()), (1, 0));
 }
 
@@ -184,13 +188,13 @@ fn a_field_is_hidden_from_the_millisecond_of_its_deadline_on() {
 fn a_scan_skips_expired_fields_and_finds_all_others() {
     let mut hash = hash_with_fields(1000);
     for number in (0..1000).step_by(2) {
-        hash.set_deadline(format!("f{number}").as_bytes(), 50, 0);
+        hash.set_deadline(format!("f{number}").as_bytes(), at_ms(50), UnixTime::ZERO);
     }
 
     let mut cursor = 0;
     let mut seen = HashSet::new();
     loop {
-        cursor = hash.scan(cursor, 10, 50, |field, _| {
+        cursor = hash.scan(cursor, 10, at_ms(50), |field, _| {
             seen.insert(field.to_vec());
         });
         if cursor == 0 {
@@ -204,16 +208,16 @@ fn a_scan_skips_expired_fields_and_finds_all_others() {
 #[test]
 fn a_copy_built_from_the_iterator_is_equal() {
     let mut hash = hash_with_fields(20);
-    hash.set_deadline(b"f3", 500, 0);
+    hash.set_deadline(b"f3", at_ms(500), UnixTime::ZERO);
     let mut copy = Hash::new();
-    for (field, value, deadline_ms) in hash.iter_with_deadlines() {
-        copy.insert(field, value, 0, &EncodingLimits::default());
-        if let Some(deadline_ms) = deadline_ms {
-            copy.set_deadline(field, deadline_ms, 0);
+    for (field, value, deadline) in hash.iter_with_deadlines() {
+        copy.insert(field, value, UnixTime::ZERO, &EncodingLimits::default());
+        if let Some(deadline) = deadline {
+            copy.set_deadline(field, deadline, UnixTime::ZERO);
         }
     }
     assert_eq!(copy, hash);
-    copy.persist(b"f3", 0);
+    copy.persist(b"f3", UnixTime::ZERO);
     assert_ne!(copy, hash);
 }
 
@@ -231,15 +235,15 @@ proptest! {
         for (field, len) in edits {
             let [packed, table] = hashes.each_mut().map(|hash| {
                 let result = match len {
-                    Some(len) => hash.insert(&field_name(field), &vec![field; len], 0, &limits),
-                    None => hash.remove(&field_name(field), 0),
+                    Some(len) => hash.insert(&field_name(field), &vec![field; len], UnixTime::ZERO, &limits),
+                    None => hash.remove(&field_name(field), UnixTime::ZERO),
                 };
                 let mut page = Vec::new();
-                (result, hash.scan(cursor, count, 0, |field, _| page.push(field.to_vec())), page)
+                (result, hash.scan(cursor, count, UnixTime::ZERO, |field, _| page.push(field.to_vec())), page)
             });
 
             prop_assert_eq!(packed, table);
-            prop_assert!(hashes[0].iter(0).eq(hashes[1].iter(0)));
+            prop_assert!(hashes[0].iter(UnixTime::ZERO).eq(hashes[1].iter(UnixTime::ZERO)));
         }
     }
 }

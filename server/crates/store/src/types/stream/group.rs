@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use rondache_protocol::time::UnixTime;
+
 use super::{id::Id, log::Log};
 use crate::types::bytestr::ByteStr;
 
@@ -13,10 +15,10 @@ pub struct ConsumerKey(u32);
 #[derive(Clone, Debug)]
 pub struct Consumer {
     name: ByteStr,
-    /// When the consumer last asked for entries (Unix time in ms).
-    pub seen_ms: u64,
-    /// When the consumer last received entries (Unix time in ms).
-    pub active_ms: Option<u64>,
+    /// When the consumer last asked for entries.
+    pub seen_at: UnixTime,
+    /// When the consumer last received entries.
+    pub active_at: Option<UnixTime>,
     /// The entries that the consumer has received but not acknowledged.
     pending: BTreeSet<Id>,
 }
@@ -43,8 +45,8 @@ impl Consumer {
 pub struct PendingEntry {
     /// The consumer that the entry was delivered to.
     pub consumer: ConsumerKey,
-    /// When the entry was last delivered (Unix time in ms).
-    pub delivered_ms: u64,
+    /// When the entry was last delivered.
+    pub delivered_at: UnixTime,
     /// How many times the entry was delivered.
     pub deliveries: u64,
 }
@@ -76,21 +78,21 @@ impl Group {
     }
 
     /// Finds or creates the consumer, and marks it as seen now. Also returns whether it was created.
-    pub fn find_or_add_consumer(&mut self, name: &[u8], now_ms: u64) -> (ConsumerKey, bool) {
-        let Some(key) = self.find_consumer(name) else { return (self.add_consumer(name, now_ms), true) };
+    pub fn find_or_add_consumer(&mut self, name: &[u8], now: UnixTime) -> (ConsumerKey, bool) {
+        let Some(key) = self.find_consumer(name) else { return (self.add_consumer(name, now), true) };
         if let Some(consumer) = self.consumer_mut(key) {
-            consumer.seen_ms = now_ms;
+            consumer.seen_at = now;
         }
         (key, false)
     }
 
     /// Creates a consumer. `None`: the name is in use.
-    pub fn create_consumer(&mut self, name: &[u8], now_ms: u64) -> Option<ConsumerKey> {
-        if self.find_consumer(name).is_some() { None } else { Some(self.add_consumer(name, now_ms)) }
+    pub fn create_consumer(&mut self, name: &[u8], now: UnixTime) -> Option<ConsumerKey> {
+        if self.find_consumer(name).is_some() { None } else { Some(self.add_consumer(name, now)) }
     }
 
-    fn add_consumer(&mut self, name: &[u8], now_ms: u64) -> ConsumerKey {
-        let consumer = Consumer { name: name.into(), seen_ms: now_ms, active_ms: None, pending: BTreeSet::new() };
+    fn add_consumer(&mut self, name: &[u8], now: UnixTime) -> ConsumerKey {
+        let consumer = Consumer { name: name.into(), seen_at: now, active_at: None, pending: BTreeSet::new() };
         let key = match self.free.pop() {
             Some(key) => {
                 self.consumers[key.0 as usize] = Some(consumer);
@@ -159,9 +161,9 @@ impl Group {
     }
 
     /// Counts a further delivery of a pending entry to its consumer.
-    pub fn record_redelivery(&mut self, id: Id, now_ms: u64) {
+    pub fn record_redelivery(&mut self, id: Id, now: UnixTime) {
         if let Some(pending) = self.pending.get_mut(&id) {
-            pending.delivered_ms = now_ms;
+            pending.delivered_at = now;
             pending.deliveries = pending.deliveries.saturating_add(1);
         }
     }
@@ -221,11 +223,11 @@ impl PartialEq for Group {
         let pending = |group: &Self| {
             let by_name = group.pending.iter().map(|(id, pending)| {
                 let name = group.consumer(pending.consumer).map(|consumer| consumer.name.clone());
-                (*id, name, pending.delivered_ms, pending.deliveries)
+                (*id, name, pending.delivered_at, pending.deliveries)
             });
             by_name.collect::<Vec<_>>()
         };
-        let consumer = |consumer: &Consumer| (consumer.name.clone(), consumer.seen_ms, consumer.active_ms);
+        let consumer = |consumer: &Consumer| (consumer.name.clone(), consumer.seen_at, consumer.active_at);
         (self.last_id, self.entries_read) == (other.last_id, other.entries_read)
             && self.consumers().map(consumer).eq(other.consumers().map(consumer))
             && pending(self) == pending(other)

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use rondache_protocol::time::UnixTime;
+
 /// Bytes of the longest id: twice the digits of a `u64`, and a hyphen.
 const TEXT_LEN_MAX: usize = 41;
 
@@ -38,10 +40,10 @@ impl Id {
         }
     }
 
-    /// The id of an entry that is added at `now_ms` behind the one with this id. Ids never go back, even if the clock
+    /// The id of an entry that is added at `now` behind the one with this id. Ids never go back, even if the clock
     /// does.
-    pub const fn next_at(self, now_ms: u64) -> Option<Self> {
-        if now_ms > self.ms { Some(Self { ms: now_ms, seq: 0 }) } else { self.next() }
+    pub const fn next_at(self, now: UnixTime) -> Option<Self> {
+        if now.as_ms() > self.ms { Some(Self { ms: now.as_ms(), seq: 0 }) } else { self.next() }
     }
 
     /// Parses `ms-seq`, or `ms` alone with `missing_seq` as its sequence number.
@@ -128,9 +130,9 @@ mod tests {
     #[test]
     fn new_id_is_higher_even_if_the_clock_went_back() {
         let last = Id { ms: 100, seq: 4 };
-        assert_eq!(last.next_at(101), Some(Id { ms: 101, seq: 0 }));
-        assert_eq!(last.next_at(100), Some(Id { ms: 100, seq: 5 }));
-        assert_eq!(last.next_at(3), Some(Id { ms: 100, seq: 5 }));
-        assert_eq!(Id::MAX.next_at(3), None);
+        assert_eq!(last.next_at(UnixTime::from_ms(101)), Some(Id { ms: 101, seq: 0 }));
+        assert_eq!(last.next_at(UnixTime::from_ms(100)), Some(Id { ms: 100, seq: 5 }));
+        assert_eq!(last.next_at(UnixTime::from_ms(3)), Some(Id { ms: 100, seq: 5 }));
+        assert_eq!(Id::MAX.next_at(UnixTime::from_ms(3)), None);
     }
 }

@@ -1,6 +1,7 @@
 use std::ops::RangeInclusive;
 
 use proptest::prelude::*;
+use rondache_protocol::time::UnixTime;
 
 use super::*;
 use crate::types::{item::Item, limits::ChunkLimit};
@@ -137,8 +138,8 @@ proptest! {
             match op {
                 0 | 1 => {
                     let name_bytes = names[name].as_bytes();
-                    let consumer = group.find_consumer(name_bytes).or_else(|| group.create_consumer(name_bytes, 5)).unwrap();
-                    group.assign_pending(id, PendingEntry { consumer, delivered_ms: 7, deliveries: 1 });
+                    let consumer = group.find_consumer(name_bytes).or_else(|| group.create_consumer(name_bytes, UnixTime::from_ms(5))).unwrap();
+                    group.assign_pending(id, PendingEntry { consumer, delivered_at: UnixTime::from_ms(7), deliveries: 1 });
                     model.insert(id, name);
                 }
                 2 => prop_assert_eq!(group.acknowledge(id), model.remove(&id).is_some()),

@@ -1,6 +1,7 @@
 //! The filters of CLIENT LIST and CLIENT KILL. A client must meet all conditions. `NOT-` before an option negates it.
 
 use rondache_connections::client::{self, Client, ClientClass, ClientFacts};
+use rondache_protocol::time::UnixTime;
 use rondache_request::{args::Args, error::CommandError};
 use rondache_store::{DATABASES, util::number};
 
@@ -78,7 +79,7 @@ impl<'a> Filter<'a> {
     pub(super) fn selects(&self, ctx: &Ctx<'_, '_>, client: &Client) -> bool {
         let facts = client.facts().clone();
         !(self.skips_caller && client.id == ctx.session.client.id)
-            && self.conditions.iter().all(|(condition, not)| condition.holds(client, &facts, ctx.now_ms()) != *not)
+            && self.conditions.iter().all(|(condition, not)| condition.holds(client, &facts, ctx.now()) != *not)
     }
 }
 
@@ -126,7 +127,7 @@ impl<'a> Condition<'a> {
         })
     }
 
-    fn holds(&self, client: &Client, facts: &ClientFacts, now_ms: u64) -> bool {
+    fn holds(&self, client: &Client, facts: &ClientFacts, now: UnixTime) -> bool {
         // An empty attribute was never set, so it matches nothing.
         let is = |fact: &str, value: &[u8]| !fact.is_empty() && fact.as_bytes() == value;
         let has_all = |fact: &str, letters: &[u8]| letters.iter().all(|letter| fact.as_bytes().contains(letter));
@@ -143,8 +144,8 @@ impl<'a> Condition<'a> {
             Self::Db(db) => facts.db == *db,
             Self::Flags(letters) => has_all(&client::client_list_flags(client, facts), letters),
             Self::Capabilities(letters) => has_all(facts.capabilities, letters),
-            Self::AgeSeconds(min) => now_ms.saturating_sub(client.created_ms) / 1000 >= *min,
-            Self::IdleSeconds(min) => client.idle_ms(now_ms) / 1000 >= *min,
+            Self::AgeSeconds(min) => now.ms_since(client.created_at) / 1000 >= *min,
+            Self::IdleSeconds(min) => client.idle_ms(now) / 1000 >= *min,
         }
     }
 }

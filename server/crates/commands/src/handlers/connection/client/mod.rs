@@ -10,6 +10,7 @@ use rondache_connections::{
     mailbox::CloseReason,
 };
 use rondache_node::session::ReplyMode;
+use rondache_protocol::time::UnixTime;
 use rondache_request::{
     args::Args,
     error::{CommandError, CommandResult},
@@ -160,13 +161,11 @@ fn pause(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let timeout_ms =
         number::parse_i64(args.get(2)).ok_or_else(|| CommandError::err("timeout is not an integer or out of range"))?;
     let timeout_ms = u64::try_from(timeout_ms).map_err(|_| CommandError::err("timeout is negative"))?;
-    let until_ms = ctx
-        .now_ms()
-        .checked_add(timeout_ms)
-        .filter(|until_ms| i64::try_from(*until_ms).is_ok())
+    let until = Some(ctx.now().saturating_add(timeout_ms))
+        .filter(|until| *until <= UnixTime::SIGNED_MAX)
         .ok_or_else(|| CommandError::err("timeout is out of range"))?;
 
-    ctx.node.pause.begin(until_ms, all, ctx.now_ms());
+    ctx.node.pause.begin(until, all, ctx.now());
     ctx.reply.ok();
     Ok(())
 }
@@ -315,7 +314,7 @@ fn append_client_info_line(text: &mut String, ctx: &Ctx<'_, '_>, args: &Args<'_>
     let running = rondache_protocol::command::lookup(ctx.spec.name.as_bytes())
         .filter(|_| is_self)
         .map(|index| LastCommand::of(index, args));
-    write_client_list_line(text, client, ctx.now_ms(), running);
+    write_client_list_line(text, client, ctx.now(), running);
     text.push('\n');
 }
 
