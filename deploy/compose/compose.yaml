@@ -7,7 +7,7 @@ x-confined: &confined
   security_opt: ["no-new-privileges:true"]
 
 x-image: &image
-  image: rondache:0.3.0
+  image: rondache:0.4.0
   pull_policy: never
   # Existing volumes belong to this user. The group may write to new ones.
   user: "10001:0"

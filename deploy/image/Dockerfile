@@ -1,6 +1,6 @@
 # At the top of the repository:
 #
-#     docker build -f deploy/image/Dockerfile -t rondache:0.3.0 .
+#     docker build -f deploy/image/Dockerfile -t rondache:0.4.0 .
 #
 # `--build-context binary=DIR` takes the binaries rondache and rondache-invalidator from DIR instead of compiling them.
 

@@ -16,7 +16,7 @@ from support import DEPLOY, step
 
 CACHE = TARGET / "deploy"
 PACKAGES = TARGET / "packages"
-IMAGE = "rondache:0.3.0"
+IMAGE = "rondache:0.4.0"
 CLONE_NEWNS = 0x20000
 CLONE_NEWNET = 0x40000000
 

@@ -1,8 +1,8 @@
 apiVersion: v2
 name: rondache
 description: A distributed cache that protects a database. It speaks the Redis protocol.
-version: 0.3.0
-appVersion: 0.3.0
+version: 0.4.0
+appVersion: 0.4.0
 kubeVersion: ">=1.27.0-0"
 keywords: [cache, redis]
 annotations:
