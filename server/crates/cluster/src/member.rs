@@ -312,6 +312,23 @@ impl View {
     pub fn is_cut_off(&self) -> bool {
         !self.has_quorum() && self.standings().any(|(_, standing)| standing == Standing::Missing)
     }
+
+    /// Whether admitting `joiner` could give this side of a partition a quorum beside that of the other side.
+    ///
+    /// A member that has left counts no more, so its successor is a new member. It is admitted unless the missing
+    /// members are a quorum, because a rolling restart must also work while a member is dead.
+    pub fn could_make_second_quorum(&self, joiner: &MemberInfo) -> bool {
+        let missing = self.standings().filter(|(_, standing)| *standing == Standing::Missing).count();
+        let are_missing_a_quorum = missing * 2 > self.quorum_population();
+
+        let has_place_for_joiner = |member: &Member| {
+            let has_left = member.info.is_leaving && !member.may_serve();
+            let may_be_replaced = !has_left || !are_missing_a_quorum;
+            member.info.identity == joiner.identity || may_be_replaced && joiner.replaces(&member.info)
+        };
+
+        self.is_cut_off() && !self.members.values().any(has_place_for_joiner)
+    }
 }
 
 #[cfg(test)]
@@ -365,6 +382,20 @@ mod tests {
         assert!(view(&members).quorum_population() == 3 && view(&members).has_quorum());
         members.push((9, 3, Health::Alive));
         assert_eq!(view(&members).quorum_population(), 3);
+    }
+
+    #[test]
+    fn member_that_left_may_return_unless_the_missing_ones_are_a_quorum() {
+        let successor_of = |place| MemberInfo { identity: info(9, 2).identity, ..info(place, 2) };
+        let mut view =
+            view(&[(1, 1, Health::Alive), (2, 2, Health::Ended), (3, 3, Health::Dead), (4, 4, Health::Dead)]);
+        view.members.get_mut(&info(2, 1).identity.id).unwrap().info.is_leaving = true;
+        assert!(view.could_make_second_quorum(&successor_of(2)));
+        assert!(!view.could_make_second_quorum(&successor_of(3)));
+
+        view.members.remove(&info(4, 1).identity.id);
+        assert!(!view.could_make_second_quorum(&successor_of(2)));
+        assert!(view.could_make_second_quorum(&info(9, 2)));
     }
 
     #[test]

@@ -19,7 +19,11 @@ use rondache_cluster::{
     table::Row,
 };
 use rondache_commands::executor::{execute::ThreadResources, harness::run_on};
-use rondache_config::{cluster::ClusterSettings, parameters, settings::Settings};
+use rondache_config::{
+    cluster::{ClusterSettings, PartitionPolicy},
+    parameters,
+    settings::Settings,
+};
 use rondache_node::{Node, session::Session, state::activity::IDLE_ROUND_MS};
 use rondache_peers::{
     bus::{control::Control, credentials::ClusterFacts},
@@ -289,6 +293,11 @@ impl SimNode {
     }
 
     pub(super) fn on_joiner(&mut self, now: Now, info: MemberInfo) -> Option<Vec<MemberRecord>> {
+        let needs_quorum = self.node.settings.load().cluster.partition_policy == PartitionPolicy::Majority;
+        if needs_quorum && self.membership.view().could_make_second_quorum(&info) {
+            return None;
+        }
+
         let is_admitted = self.membership.on_joiner(now.time, info);
         self.apply_gossip_outputs();
         is_admitted.then(|| self.membership.member_records())

@@ -492,10 +492,7 @@ impl Driver {
 
     /// Whether writes need a quorum, and a new member could give this side of a partition one beside that of the other.
     fn could_make_second_quorum(&mut self, joiner: &MemberInfo) -> bool {
-        let view = self.membership.view();
-        view.is_cut_off()
-            && self.writes_need_quorum()
-            && !view.members.values().any(|it| it.info.identity == joiner.identity || joiner.replaces(&it.info))
+        self.writes_need_quorum() && self.membership.view().could_make_second_quorum(joiner)
     }
 
     /// Why a second node would break this node's clients. Also raises that as a problem, until the node asks again.
