@@ -112,9 +112,7 @@ class Monitoring(Case):
             "both nodes send", lambda: len(values_of('rondache_bus_sent_bytes_total{to="other_zone"} > 1000')) == 2
         )
 
-        # promtool lints only the format before OpenMetrics, in which HELP and TYPE name a counter with its `_total`.
         text = fetch(f"http://127.0.0.1:{north.admin_port}/metrics")
-        text = re.sub(r"# HELP (\S+) (.*)\n# TYPE \1 counter", r"# HELP \1_total \2\n# TYPE \1_total counter", text)
         run("promtool", "check", "metrics", input=text)
 
 

@@ -28,7 +28,7 @@ The last column has the categories for [ACL rules](security.md#users).
 
 METRICS = """# Metrics
 
-Each node serves these at `/metrics` of its [admin port](operations.md#ports), in the OpenMetrics format, which Prometheus reads. A metric with labels has no series until
+Each node serves these at `/metrics` of its [admin port](operations.md#ports), in the text format of Prometheus. A metric with labels has no series until
 there is something to count. That of the certificate needs TLS, and that of the headroom needs several members with a `maxmemory`.
 
 [Operations](operations.md#monitoring) says which to watch. There are [alerts and a dashboard](../deploy/README.md#monitoring).
@@ -94,7 +94,7 @@ def families(text):
     """For each metric: its name, its type, its help, and the labels of its series, or None if it has none."""
     for name, help, kind, series in re.findall(r"(?m)^# HELP (\S+) (.*)\n# TYPE \S+ (\w+)\n((?:rondache_.*\n)*)", text):
         labels = list(dict.fromkeys(re.findall(r'(\w+)="[^"]*"', series))) if series else None
-        yield f"{name}_total" if kind == "counter" else name, kind, help, labels
+        yield name, kind, help, labels
 
 
 def metrics_page(text):

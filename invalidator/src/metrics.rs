@@ -19,10 +19,10 @@ use axum::{
 };
 use prometheus_client::{
     collector::Collector,
-    encoding::{DescriptorEncoder, EncodeMetric, text::encode},
+    encoding::{DescriptorEncoder, EncodeMetric, MetricEncoder, text::encode_registry},
     metrics::{
         MetricType,
-        counter::{ConstCounter, Counter},
+        counter::Counter,
         gauge::{ConstGauge, Gauge},
     },
     registry::Registry,
@@ -31,7 +31,7 @@ use tokio::net::TcpListener;
 
 use crate::{config::Config, connection::Lsn, template::Template};
 
-const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 pub(crate) static ACTIVE: LazyLock<Gauge<u64, AtomicU64>> = LazyLock::new(Gauge::default);
 pub(crate) static CHANGED_ROWS: LazyLock<Counter> = LazyLock::new(Counter::default);
@@ -93,6 +93,21 @@ impl Problems {
     }
 }
 
+/// A counter whose name ends in `_total` already. The library's own counter has that suffix only in its samples, as
+/// OpenMetrics wants it, and older collectors drop it.
+#[derive(Debug)]
+struct Total(u64);
+
+impl EncodeMetric for Total {
+    fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
+        encoder.encode_gauge(&self.0)
+    }
+
+    fn metric_type(&self) -> MetricType {
+        MetricType::Counter
+    }
+}
+
 /// Reads the counters that each template keeps.
 struct TemplateCollector(&'static Config);
 
@@ -102,12 +117,12 @@ impl Collector for TemplateCollector {
             let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
             self.0.templates().try_for_each(|(table, template)| {
                 let labels = [("table", table), ("template", template.source.as_str())];
-                ConstCounter::new(counter_of(template).load(Relaxed)).encode(family.encode_family(&labels)?)
+                Total(counter_of(template).load(Relaxed)).encode(family.encode_family(&labels)?)
             })
         };
 
-        encode_counters("template_deletions", "Deletions of a template's keys.", |template| &template.sent)?;
-        encode_counters("template_keys_found", "Deletions that have found a key.", |template| &template.found)
+        encode_counters("template_deletions_total", "Deletions of a template's keys.", |template| &template.sent)?;
+        encode_counters("template_keys_found_total", "Deletions that have found a key.", |template| &template.found)
     }
 }
 
@@ -120,20 +135,20 @@ impl fmt::Debug for TemplateCollector {
 fn render_metrics(config: &'static Config) -> Result<String, fmt::Error> {
     let lag = ConstGauge::new(lag_seconds());
 
-    // The library appends a period to each help, and `_total` to the name of each counter.
+    // The library appends a period to each help.
     let mut registry = Registry::with_prefix("rondache_invalidator");
     registry.register("active", "1 while this instance reads the WAL", ACTIVE.clone());
     registry.register("lag_seconds", "The age of the newest WAL position that is known to be confirmed", lag);
     registry.register("slot_bytes", "The WAL that the replication slot holds", RETAINED_WAL_BYTES.clone());
     registry.register("problems", "Problems of tables and servers, which the log names", PROBLEMS.clone());
-    registry.register("rows", "Changed rows", CHANGED_ROWS.clone());
-    registry.register("deletions", "Deletions of keys, in all three passes", DELETIONS.clone());
-    registry.register("prefix_invalidations", "INVALIDATE commands", PREFIX_INVALIDATIONS.clone());
-    registry.register("errors", "Errors after which this instance began anew", ERRORS.clone());
+    registry.register("rows_total", "Changed rows", Total(CHANGED_ROWS.get()));
+    registry.register("deletions_total", "Deletions of keys, in all three passes", Total(DELETIONS.get()));
+    registry.register("prefix_invalidations_total", "INVALIDATE commands", Total(PREFIX_INVALIDATIONS.get()));
+    registry.register("errors_total", "Errors after which this instance began anew", Total(ERRORS.get()));
     registry.register_collector(Box::new(TemplateCollector(config)));
 
     let mut text = String::new();
-    encode(&mut text, &registry)?;
+    encode_registry(&mut text, &registry)?;
     Ok(text)
 }
 

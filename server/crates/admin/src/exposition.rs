@@ -1,26 +1,30 @@
 //! Passes values that the node already counts to the encoder of `prometheus-client`, with one call for each metric.
+//!
+//! The text is in Prometheus's format 0.0.4, which every collector reads. The encoder is made for OpenMetrics, where a
+//! counter's `TYPE` line lacks the `_total` of its samples, and older collectors drop such counters. So a counter is
+//! described with its full name, and its samples are encoded like a gauge's, which get no suffix.
 
 use std::fmt;
 
 use prometheus_client::{
-    encoding::{DescriptorEncoder, EncodeCounterValue, EncodeGaugeValue, EncodeLabelSet, EncodeMetric, NoLabelSet},
-    metrics::{MetricType, TypedMetric, counter::ConstCounter, gauge::ConstGauge},
+    encoding::{DescriptorEncoder, EncodeGaugeValue, EncodeLabelSet, NoLabelSet},
+    metrics::MetricType,
 };
 
-pub(crate) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+pub(crate) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// Writes the metrics of one scrape. The encoder escapes the values of labels, but not the help.
 pub(crate) struct MetricsWriter<'a>(pub(crate) DescriptorEncoder<'a>);
 
 impl MetricsWriter<'_> {
     /// A value that only grows. `_total` is appended to the name.
-    pub(crate) fn counter(&mut self, name: &str, help: &str, value: impl EncodeCounterValue) -> fmt::Result {
-        ConstCounter::new(value).encode(self.0.encode_descriptor(name, help, None, MetricType::Counter)?)
+    pub(crate) fn counter(&mut self, name: &str, help: &str, value: impl EncodeGaugeValue) -> fmt::Result {
+        self.0.encode_descriptor(&format!("{name}_total"), help, None, MetricType::Counter)?.encode_gauge(&value)
     }
 
     /// A value that can grow and shrink.
     pub(crate) fn gauge(&mut self, name: &str, help: &str, value: impl EncodeGaugeValue) -> fmt::Result {
-        ConstGauge::new(value).encode(self.0.encode_descriptor(name, help, None, MetricType::Gauge)?)
+        self.0.encode_descriptor(name, help, None, MetricType::Gauge)?.encode_gauge(&value)
     }
 
     /// One counter for each value of a label.
@@ -29,9 +33,10 @@ impl MetricsWriter<'_> {
         name: &str,
         help: &str,
         label: &str,
-        values: impl IntoIterator<Item = (&'a str, impl EncodeCounterValue)>,
+        values: impl IntoIterator<Item = (&'a str, impl EncodeGaugeValue)>,
     ) -> fmt::Result {
-        self.family(name, help, values.into_iter().map(|(of, value)| ([(label, of)], ConstCounter::new(value))))
+        let series = values.into_iter().map(|(of, value)| ([(label, of)], value));
+        self.family(&format!("{name}_total"), help, MetricType::Counter, series)
     }
 
     /// One gauge for each value of a label.
@@ -42,7 +47,8 @@ impl MetricsWriter<'_> {
         label: &str,
         values: impl IntoIterator<Item = (&'a str, impl EncodeGaugeValue)>,
     ) -> fmt::Result {
-        self.family(name, help, values.into_iter().map(|(of, value)| ([(label, of)], ConstGauge::new(value))))
+        let series = values.into_iter().map(|(of, value)| ([(label, of)], value));
+        self.family(name, help, MetricType::Gauge, series)
     }
 
     /// Writes one histogram for each item of `values`: the label's value, the sum of all observations, and the buckets.
@@ -63,13 +69,14 @@ impl MetricsWriter<'_> {
     }
 
     /// A metric with any labels.
-    pub(crate) fn family<M: EncodeMetric + TypedMetric>(
+    pub(crate) fn family(
         &mut self,
         name: &str,
         help: &str,
-        series: impl IntoIterator<Item = (impl EncodeLabelSet, M)>,
+        kind: MetricType,
+        series: impl IntoIterator<Item = (impl EncodeLabelSet, impl EncodeGaugeValue)>,
     ) -> fmt::Result {
-        let mut family = self.0.encode_descriptor(name, help, None, M::TYPE)?;
-        series.into_iter().try_for_each(|(labels, metric)| metric.encode(family.encode_family(&labels)?))
+        let mut family = self.0.encode_descriptor(name, help, None, kind)?;
+        series.into_iter().try_for_each(|(labels, value)| family.encode_family(&labels)?.encode_gauge(&value))
     }
 }

@@ -4,8 +4,8 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use prometheus_client::{
     collector::Collector,
-    encoding::{DescriptorEncoder, text::encode},
-    metrics::gauge::ConstGauge,
+    encoding::{DescriptorEncoder, text::encode_registry},
+    metrics::MetricType,
     registry::Registry,
 };
 use rondache_advice::{Advice, Scenario};
@@ -23,13 +23,13 @@ const LATENCY_BUCKETS_US: [u64; 11] = [1, 4, 16, 64, 256, 1024, 4096, 16_384, 65
 const US_PER_S: f64 = 1e6;
 const NS_PER_S: f64 = 1e9;
 
-/// Renders all metrics in the text format of OpenMetrics.
+/// Renders all metrics in the text format of Prometheus.
 pub(crate) fn render(node: Arc<Node>) -> Result<String, fmt::Error> {
     let mut registry = Registry::with_prefix("rondache");
     registry.register_collector(Box::new(NodeCollector(node)));
 
     let mut text = String::new();
-    encode(&mut text, &registry)?;
+    encode_registry(&mut text, &registry)?;
     Ok(text)
 }
 
@@ -65,7 +65,7 @@ fn write_process_metrics(out: &mut MetricsWriter<'_>, node: &Node) -> fmt::Resul
     let settings = node.settings.load();
     let name = settings.node_name();
     let labels = [("version", env!("CARGO_PKG_VERSION")), ("node_name", &name), ("node_zone", &settings.cluster.zone)];
-    out.family("node_info", "The node's version, name and zone.", [(labels, ConstGauge::new(1))])?;
+    out.family("node_info", "The node's version, name and zone.", MetricType::Gauge, [(labels, 1)])?;
     out.gauge("ready", "Whether the node should get requests.", u32::from(node.is_ready()))?;
     out.gauge("problems", "Problems that `rondache doctor` shows for this node.", node.cluster.problems.list().len())?;
 
@@ -257,7 +257,7 @@ mod tests {
         for line in [
             "rondache_commands_total{command=\"get\"} 1",
             "rondache_errors_total{code=\"ERR\"} 1",
-            "# TYPE rondache_keyspace_hits counter",
+            "# TYPE rondache_keyspace_hits_total counter",
             "rondache_keyspace_hits_total 2",
             "rondache_command_duration_seconds_bucket{le=\"0.000004\",command=\"get\"} 1",
             "rondache_command_duration_seconds_bucket{le=\"+Inf\",command=\"get\"} 1",
