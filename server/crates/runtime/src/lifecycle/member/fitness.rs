@@ -23,10 +23,13 @@ impl LaggingMembers {
         let replicas = coordinator.achievable_replica_count();
         self.0.retain(|member| {
             let mut own = (0..table.slots()).filter_map(|slot| table.row(slot)).filter(|row| row.owner == me);
-            replication.unreachable_peers().contains(member)
-                || own.any(|row| row.learners.contains(member) || row.replicas.len() < replicas)
+            own.any(|row| row.learners.contains(member) || row.replicas.len() < replicas)
         });
+
         self.0.extend(replication.peers_holding_up_writes());
+        // A silent peer is dropped even if no write waits for it. It misses the later writes all the same.
+        self.0.extend(replication.unreachable_peers());
+
         self.0.iter().map(|member| member.id).fold(NodeFilter::default(), NodeFilter::with)
     }
 }
