@@ -78,6 +78,9 @@ def run_unit(name, unit, skipped, log):
 def read_log(log):
     """Returns the tests that passed, and those that failed or hung."""
     text = log.read_text(errors="replace")
+    # If an assertion fails in a `start_server` inside a test, the suite prints an error, and then "ok" all the same.
+    text = re.sub(r"(?m)^\[err\]: .*\nassertion:.*\n(?:(?!\[).*\n)*\[ok\]: .*", "", text)
+
     failed = re.findall(r"(?m)^\[err\]: (.*) in tests/unit/\S+$", text) + re.findall(r"\(IN PROGRESS\) (.*)", text)
     return Counter(re.findall(r"(?m)^\[ok\]: (.*) \(\d+ ms\)$", text)), failed
 
