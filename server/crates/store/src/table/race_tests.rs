@@ -5,8 +5,6 @@
 
 use std::ops::Range;
 
-use rondache_protocol::time::UnixTime;
-
 use super::*;
 use crate::{
     entry::Payload,
@@ -179,7 +177,7 @@ fn read_is_safe_while_a_grown_table_is_swapped_away() {
 #[cfg(not(loom))]
 #[test]
 fn reading_thread_is_safe_beside_commands() {
-    use rondache_protocol::slot::WholeDatabases;
+    use rondache_protocol::{slot::WholeDatabases, time::UnixTime};
 
     use crate::{
         Store,
