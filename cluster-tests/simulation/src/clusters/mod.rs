@@ -273,6 +273,7 @@ fn seeds_that_have_found_rare_faults_pass() {
     run(17_102_050, Scenario::Restart);
     run(1_103_100, Scenario::Rough);
     run(23_103_556, Scenario::ThinLinks);
+    run(30_104_203, Scenario::Lossy);
     run(1_811_199, Scenario::Rough);
     run(1_813_134, Scenario::Rough);
     run(13_812_041, Scenario::Split);

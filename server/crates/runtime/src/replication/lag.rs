@@ -54,6 +54,10 @@ impl LagSample {
         }
         sample
     }
+
+    pub(super) fn is_prompt(&self) -> bool {
+        self.lag_ms <= PROMPT_LAG_MS_MAX
+    }
 }
 
 /// The recent lag of each peer.
@@ -131,7 +135,7 @@ impl PeerLag {
         if sample.acked != self.sample.acked {
             self.acked_at = now;
         }
-        if sample.lag_ms > PROMPT_LAG_MS_MAX {
+        if !sample.is_prompt() {
             self.behind_at = now;
         }
 

@@ -379,6 +379,12 @@ impl Replication {
             self.outgoing.read().iter().map(|(peer, streams)| (*peer, LagSample::of(streams, unix_time))),
         );
 
+        if let [(only_peer, sample)] = &samples[..]
+            && !sample.is_prompt()
+        {
+            self.open_streams_to_peer_other_than(only_peer);
+        }
+
         let has_lagging_replica = samples.iter().any(|(_, sample)| sample.is_lagging);
         self.node.cluster.awaited.set_has_lagging_replica(has_lagging_replica);
         if has_lagging_replica {
@@ -390,6 +396,15 @@ impl Replication {
         let runs_well = self.node.runs_well(now);
         let dropped = self.lags.lock().update(&samples, runs_well, now);
         dropped.iter().for_each(|peer| self.report_dropped_replicas(peer));
+    }
+
+    /// An owner whose replicas are all on one peer cannot tell that peer's fault from its own. Streams to a second
+    /// peer show it, although they carry only heartbeats.
+    fn open_streams_to_peer_other_than(&self, only_peer: &Identity) {
+        let peers = self.node.cluster.routing.peers();
+        if let Some(second) = peers.iter().find(|peer| !peer.is_dead && peer.identity != *only_peer) {
+            self.get_or_open_stream(second.identity, 0);
+        }
     }
 
     /// If writes are held up: the peers that are about to lose their replicas.
