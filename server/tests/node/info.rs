@@ -64,6 +64,22 @@ fn commands_and_errors_are_counted_by_name() {
 }
 
 #[test]
+fn long_or_unprintable_code_of_a_script_is_counted_as_err() {
+    let node = NodeProcess::start_standalone(&[]);
+    let mut connection = node.connect();
+    redis::cmd("CONFIG").arg("RESETSTAT").exec(&mut connection).unwrap();
+
+    for code in ["MY_CODE", "A\x0bB", "A\u{2028}B", &"A".repeat(1000)] {
+        let script = "return {err = ARGV[1] .. ' it failed'}";
+        redis::cmd("EVAL").arg(script).arg(0).arg(code).exec(&mut connection).unwrap_err();
+    }
+
+    let report = info(&mut connection, &["errorstats"]);
+    assert_eq!(field(&report, "errorstat_MY_CODE"), "count=1");
+    assert_eq!(field(&report, "errorstat_ERR"), "count=3");
+}
+
+#[test]
 fn resetstat_resets_the_counters() {
     let node = NodeProcess::start_standalone(&[]);
     let mut connection = node.connect();

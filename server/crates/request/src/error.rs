@@ -71,17 +71,27 @@ impl CommandError {
         Self::Other(Cow::Borrowed(text))
     }
 
-    /// The first word of the text, by which clients distinguish errors.
+    /// The first word of the text, by which clients distinguish errors, or `ERR` if that word is no code.
     pub fn code(&self) -> Cow<'static, str> {
         match self {
             Self::WrongType(_) => Cow::Borrowed("WRONGTYPE"),
             Self::OutOfMemory | Self::NoRoom(_) | Self::KeptKeysFull => Cow::Borrowed("OOM"),
             Self::NoAuth => Cow::Borrowed("NOAUTH"),
             Self::ExecAbort => Cow::Borrowed("EXECABORT"),
-            Self::Other(text) => Cow::Owned(text.split([' ', '\r', '\n']).next().unwrap_or("ERR").to_owned()),
+            Self::Other(text) => Cow::Owned(leading_code(text).unwrap_or("ERR").to_owned()),
             _ => Cow::Borrowed("ERR"),
         }
     }
+}
+
+/// Scripts choose the text of their errors, and codes are kept for `INFO` and for labels of metrics. So only a short,
+/// printable word counts as one.
+fn leading_code(text: &str) -> Option<&str> {
+    const CODE_BYTES_MAX: usize = 32;
+
+    let word = text.split([' ', '\r', '\n']).next()?;
+    let is_short = (1..=CODE_BYTES_MAX).contains(&word.len());
+    (is_short && word.bytes().all(|byte| byte.is_ascii_graphic())).then_some(word)
 }
 
 impl From<rondache_protocol::resp::request::ProtocolError> for CommandError {
