@@ -92,6 +92,10 @@ def compare(unit):
     if not log.exists():
         run_unit("valkey", unit, [], log)
 
+    if missing := re.search(r"can't find package (\w+)", log.read_text(errors="replace")):
+        log.unlink()
+        sys.exit(f"{unit}: install Tcl's package {missing[1]}")
+
     wanted = read_log(log)[0]
     passed = Counter()
     skipped = set()
