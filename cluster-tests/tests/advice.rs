@@ -203,12 +203,18 @@ fn advised_commands_work_as_printed() {
 
     measure_hit_ratio(operator.connect());
     let join = operator.await_advice(first, "advise", "A fourth node");
+    let add_memory = operator.await_advice(first, "advise", "Twice the memory on each node");
+
+    // Another policy resets the statistics, so the advice above would be gone.
     for (policy, is_problem) in [("noeviction", true), ("allkeys-s3fifo", false)] {
         call::<()>(&mut link, &format!("CONFIG SET maxmemory-policy {policy}"));
         first.wait_until(policy, |_| operator.read("doctor").contains("to replace the fullest") == is_problem);
     }
-    operator.mend(first, "advise", "Twice the memory on each node");
+
+    programs::run(&mut operator.shell(&add_memory), b"");
     first.wait_until("has the new limits", |_| operator.read("status").matches("/64.00M").count() == 3);
+    first.wait_until("drops the advice", |_| !operator.read("advise").contains("Twice the memory on each node"));
+
     call::<()>(&mut link, "CONFIG SET rebalance-bandwidth 1mb");
     let mut fourth = operator.shell(&join);
     let fourth = KillOnDrop(
