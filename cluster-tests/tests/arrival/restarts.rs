@@ -377,6 +377,22 @@ fn node_that_was_frozen_while_the_others_went_on_brings_no_old_key_back() {
     assert_key_count(&cluster.nodes[0], 0);
 }
 
+/// The node without slots has nothing to hand off, but the quorum needs it.
+#[test]
+fn nodes_that_miss_a_member_stop_together_and_save() {
+    let mut cluster = start_filled_cluster(2, &[]);
+    cluster.add_with(&["--weight", "0"]);
+    cluster.wait_settled(3);
+    cluster.nodes[1].freeze();
+    wait_until("it is failed over", || cluster.nodes[0].connect_raw().query_text("DBSIZE") == KEYS.to_string());
+
+    stop(&mut cluster, &[0, 2]);
+    cluster.nodes[1].kill();
+
+    restart_in_order(&mut cluster, &[0, 2, 1]);
+    assert_key_count(&cluster.nodes[0], KEYS);
+}
+
 #[test]
 fn stop_saves_all_writes_of_a_script_or_none() {
     for (turns, timeout_s, wanted) in [("3e7", "60", "2"), ("1e15", "1", "0")] {

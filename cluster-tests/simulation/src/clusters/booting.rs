@@ -98,12 +98,35 @@ pub(super) fn boot_fewer_nodes(world: &mut World) {
     world.settle(SETTLE_TIMEOUT_MS);
 }
 
-/// Writes a key to each slot, which no client changes, and stops all nodes together.
-fn mark_slots_and_stop(world: &mut World) {
+/// Two of three nodes stop without the third. The first may have handed off all slots when the second gets its signal.
+pub(super) fn stop_while_a_member_is_cut_off(world: &mut World) {
+    let mut hosts = world.active_hosts();
+    world.random.shuffle(&mut hosts);
+    mark_slots(world);
+
+    world.cut_off(&BTreeSet::from([hosts[2]]), false);
+    world.kill(hosts[2]);
+    world.run_for_random(0..10_000);
+
+    world.terminate(hosts[0]);
+    world.run_for_random(0..1_000);
+    world.stop_and_wait(hosts[1]);
+    world.stop_and_wait(hosts[0]);
+
+    recover(world);
+    check_nothing_is_lost(world);
+}
+
+/// Writes a key to each slot, which no client changes.
+fn mark_slots(world: &mut World) {
     for (slot, host) in world.serving_host_by_slot() {
         world.run_at_host(host, &format!("SET {}mark 1", hash_tag_of(slot)));
     }
     world.run(500);
+}
+
+fn mark_slots_and_stop(world: &mut World) {
+    mark_slots(world);
 
     let hosts = world.active_hosts();
     hosts.iter().for_each(|host| world.terminate(*host));

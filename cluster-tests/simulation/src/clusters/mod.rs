@@ -291,6 +291,11 @@ fn keys_of_a_stop_come_back_in_any_order_of_booting() {
 }
 
 #[test]
+fn quorum_that_stops_without_a_member_saves_all_keys() {
+    run_seeds(Scenario::QuorumStop, SEEDS_OF_LONG_SCENARIO, &[CoveragePoint::Restored]);
+}
+
+#[test]
 fn sides_that_boot_apart_lose_no_saved_key_and_revive_none() {
     run_seeds(Scenario::BootApart, 1, &[TwoOwners, Outdated]);
 }

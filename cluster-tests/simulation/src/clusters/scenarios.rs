@@ -94,6 +94,8 @@ pub(super) enum Scenario {
     BootApart,
     /// All nodes stop, and at most half of them come back.
     BootFewer,
+    /// Two nodes stop while the third is unreachable.
+    QuorumStop,
 }
 
 /// How long a cluster may take to recover.
@@ -144,7 +146,7 @@ impl Scenario {
             Self::FalseStart => Options { has_dir: true, may_start_alone: true, ..options },
             Self::Restart | Self::InTurn => Options { has_dir: true, ..options },
             Self::LateReboot => Options { has_dir: true, ..options },
-            Self::BootOrder | Self::BootApart | Self::BootFewer => {
+            Self::BootOrder | Self::BootApart | Self::BootFewer | Self::QuorumStop => {
                 Options { has_dir: true, write_acks: 0, is_whole: false, ..options }
             }
             Self::Rivals => Options { is_whole: true, ..options },
@@ -166,7 +168,7 @@ impl Scenario {
             Self::Lossy => 3..5,
             Self::FullRows => 9..11,
             Self::InTurn | Self::ThinLinks => 2..5,
-            Self::Autoscaling | Self::Reconfiguration => 3..4,
+            Self::Autoscaling | Self::Reconfiguration | Self::QuorumStop => 3..4,
             Self::Rivals => 2..3,
             Self::BootApart | Self::BootFewer => 6..7,
             _ => 3..6,
@@ -227,6 +229,7 @@ impl Scenario {
                 Self::BootOrder => booting::boot_in_any_order(world),
                 Self::BootApart => booting::boot_on_two_sides(world),
                 Self::BootFewer => booting::boot_fewer_nodes(world),
+                Self::QuorumStop => booting::stop_while_a_member_is_cut_off(world),
             }
 
             world.end_round();

@@ -103,10 +103,11 @@ impl Coordination {
         let stayed: Vec<_> =
             self.view.live().filter(|member| stays(member)).map(|member| NodeRun::of(&member.info)).collect();
 
-        // The last live member must not stop at once while other members are frozen or cut off: they may return and
-        // need this node's changes.
+        // The last live members must not stop at once while others are frozen or cut off: those may return and need
+        // their changes. They end that wait together, because the rest could lose their quorum if one went first.
         let misses_members = self.view.standings().any(|(_, standing)| standing == Standing::Missing);
         let is_stuck = departure.progress.unchanged_for((held, self.reports.copied_bytes())) > STALL_TIMEOUT;
+        let awaits_missing_members = misses_members && !is_stuck && !self.stop.is_another_member_ready(&self.view);
 
         let checks = self.node.cluster.control.readyz_refusals().min(READYZ_FAILURE_THRESHOLD);
         let visits = (self.node.stats.connections(), checks);
@@ -116,13 +117,14 @@ impl Coordination {
 
         let stops_all = self.node.cluster.control.stops_all();
         // The view must show this node as leaving, too. Then it has every joiner that this node will ever admit.
-        let is_last = self.view.has_begun_to_stop() && (!misses_members || is_done);
+        let is_last = self.view.has_begun_to_stop();
+        let awaits_cluster_stop = (is_last || stops_all) && !is_stuck;
 
-        if is_last || self.stop.has_stopped_serving() {
+        if is_last && !awaits_missing_members || self.stop.has_stopped_serving() {
             if !self.tick_stop() {
                 return;
             }
-        } else if !is_done || stops_all && !is_stuck {
+        } else if !is_done || awaits_cluster_stop {
             if stops_all {
                 self.broadcast(RestartMessage::Stop);
             }

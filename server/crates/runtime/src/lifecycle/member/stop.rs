@@ -12,7 +12,7 @@ use std::{
 };
 
 use rondache_cluster::{
-    member::Standing,
+    member::{Standing, View},
     proof::{FreshnessEvidence, Verdict, judge_freshness},
     restart::{NodeRun, RestartMessage},
     storage::{Data, Order, Storage},
@@ -63,6 +63,11 @@ impl ClusterStop {
     /// Whether the node has stopped serving. Its coordinator gets no further input then.
     pub(super) fn has_stopped_serving(&self) -> bool {
         self.step.is_some_and(|(step, _)| step >= Step::Draining)
+    }
+
+    /// Whether another live member has announced that it is ready to stop.
+    pub(super) fn is_another_member_ready(&self, view: &View) -> bool {
+        view.live().any(|member| self.ready_members.contains_key(&member.info.identity))
     }
 
     /// Cancels the stop, because a member that can take slots has appeared.
